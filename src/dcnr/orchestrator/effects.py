@@ -239,7 +239,7 @@ class Effects:
         return self.awake >= at - _ROUNDING_S
 
     def shift(self, gap_s: float) -> None:
-        """Move every deadline by the time for which this process was paused."""
+        """Postpones all timers and PNode liveness deadlines by the time for which this process was paused."""
         self._paused_s += gap_s
         self._timers = [(at + gap_s, number, then) for at, number, then in self._timers]
         for node in self.nodes.values():

@@ -27,7 +27,7 @@ class Homes:
         self._busy: set[PeerId] = set()
         """PNodes whose inventory is being checked."""
         self._objects: dict[str, frozenset[Sha256]] = {}
-        """The objects that a manifest of a checkpoint or of a dataset names, by its sha256."""
+        """Cache of the hashes of the objects that a checkpoint's or a remote dataset's manifest names, by the manifest's sha256."""
 
     def heard(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
         """Starts checking a PNode's inventory. That costs store reads, so inventories are rate-limited; the PNode repeats them."""

@@ -244,7 +244,7 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
-        # When a PNode turns red, a Tick comes.
+        # A Tick comes at each PNode's liveness deadline, so messages need not trigger this check every time.
         if not isinstance(event, Received) or now - self._checked_at >= self.limits.heartbeat_interval_s:
             self._checked_at = now
             self._pnodes.find_lost()

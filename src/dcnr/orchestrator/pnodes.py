@@ -55,7 +55,7 @@ class PNodes:
         self._early: dict[PeerId, LinkUp] = {}
         """Links with PNodes that have not registered yet, because this orchestrator has dialled them."""
         self.others: tuple[str, ...] = ()
-        """Addresses of other orchestrators that the PNodes have received."""
+        """Addresses of the other orchestrators, as last sent to the PNodes."""
 
     # --- registration and links ------------------------------------------------------------------------------
 
@@ -231,7 +231,7 @@ class PNodes:
         self._effects.send(peer, rival)
 
     def find_lost(self) -> None:
-        """Declares PNodes lost whose liveness is red, and forgets those that have long been gone."""
+        """Declares PNodes lost that were silent or disconnected for too long, and forgets those that have long been gone."""
         for peer, node in list(self._effects.nodes.items()):
             if node.gone:
                 silent_s = self._effects.now - node.pulse.heard_at
@@ -356,7 +356,7 @@ class PNodes:
         )
 
     def recall(self, message: m.RecallStates) -> m.Recalling:
-        """Ask the PNodes for states that the store has lost. Their names are their hashes, so anybody may send them."""
+        """Asks the PNodes to upload states that the store has lost. States are named by their hashes, so anybody may send them."""
         session = self._sessions.find(message.session).id
         token = self._effects.token(f"objects/{session}/write")
         # PNodes of the first release, which have no node types, would close the link.

@@ -24,7 +24,7 @@ class StoreHealth:
         self._pending: dict[str, tuple[Instant, str]] = {}
         """Start time and newest error of the probes since the last success, per kind of probe."""
         self._slow: set[str] = set()
-        """Kinds of probes whose last success came late."""
+        """Kinds of store probes (reads, writes) whose last success came late. A stall is not over while there is one."""
         self._since = effects.awake
         """When the stall began."""
 

@@ -35,11 +35,11 @@ class AuditorQuery:
     """Numeric class of the audited PNode."""
     draw: Draw
     excluded: Sequence[PeerId]
-    """PNodes to exclude, with all of their operators: first the audited one, then others that have computed the same."""
+    """PNodes that may not audit, nor may others of their operators: first the audited one, then those that have computed the same."""
     trusted: bool
-    """Whether to prefer trusted PNodes, because two newcomers may belong to the same person."""
+    """Whether to prefer a trusted PNode as the auditor, because two untrusted ones may belong to the same person."""
     decides: bool = False
-    """Whether to wait for a trusted PNode even if others are free, because only a trusted one can break a tie."""
+    """Whether to wait for a trusted auditor even if others are free, because only a trusted one can break a tie."""
     across: bool = False
     """Whether the auditor must be of another numeric class than the audited PNode."""
 
@@ -63,19 +63,19 @@ class Auditors:
         self._searches: list[_Search] = []
         """Audits that wait for a free auditor, the oldest first."""
         self._late: dict[tuple[PeerId, PeerId], Instant] = {}
-        """Auditors that took too long, each with the audited PNode, and until when that counts."""
+        """Recent timeouts of audits: for each (auditor, audited PNode), the time until which the timeout is held against them."""
 
     def rate(self, peer: PeerId) -> float:
-        """The probability with which an interval of a PNode is audited."""
+        """The probability with which each audit interval (a range of steps) of a PNode's work is recomputed by another PNode."""
         return self._ledger.rate(peer, self.is_trusted(peer))
 
     def suspect(self, *peers: PeerId) -> None:
-        """Raises the audit rate of these PNodes."""
+        """Has all work of these PNodes audited, until each has passed several audits."""
         for peer in peers:
             self._ledger.suspect(peer)
 
     def settle(self, works: Iterable[SettledWork]) -> None:
-        """Records settled work and its audit results in the ledger."""
+        """Records finished work of PNodes in the community's ledger, each with its audit result (which may be ``unaudited``)."""
         self._ledger.settle(works)
 
     @property
@@ -84,11 +84,11 @@ class Auditors:
         return self._stored
 
     def is_proven(self, peer: PeerId) -> bool:
-        """Whether a PNode's results count without a check: it is trusted, or has passed enough audits."""
+        """Whether a PNode is trusted or has passed enough audits in a row, so that it is not treated as a newcomer."""
         return self.is_trusted(peer) or self._ledger.is_proven(peer)
 
     def took_part(self, session: SessionId) -> set[PeerId]:
-        """The PNodes of which work in a session was settled."""
+        """The PNodes for which the ledger has recorded work in a session."""
         return set(self._ledger.sessions.get(session, ()))
 
     def is_trusted(self, peer: PeerId) -> bool:
@@ -163,7 +163,7 @@ class Auditors:
         ]
 
     def _order(self, query: AuditorQuery, peer: PeerId) -> tuple[bool, bool, float]:
-        """Sort key for choosing an auditor: trusted first if required, then idle ones, then by the draw, which nobody can influence."""
+        """Sort key for choosing an auditor: trusted first if required, then idle ones, then by a lottery that nobody can influence."""
         distrusted = query.trusted and not self.is_trusted(peer)
         return distrusted, bool(self._effects.nodes[peer].reserved), query.draw.share(peer, "auditor")
 
@@ -205,7 +205,7 @@ class Auditors:
         return Asked(begin)
 
     def report(self, peer: PeerId, session: SessionId, message: m.Message) -> None:
-        """Handle a message about a recomputation."""
+        """Routes an auditor's message to the recomputation that it runs under the temporary id ``session``."""
         running = self._running.get(session)
         if running is not None and running.auditor == peer:
             running.report(message)

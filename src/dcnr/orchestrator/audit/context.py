@@ -37,22 +37,22 @@ class AuditedSession(Protocol):
         """Rolls the session back to a state that the wrong result has not influenced."""
 
     def keeps(self, step: int) -> bool:
-        """Whether the session may have to return to the commit of this step, because of wrong or unchecked results since."""
+        """Whether the checkpoint of this step must be kept, because wrong or unaudited results since may force a rollback to it."""
 
     def rollback_targets(self) -> list[RestorePoint]:
-        """Restore points that PNodes must keep: the newest peer snapshot, and the targets of corrections in progress."""
+        """States that PNodes must keep for rollbacks: the newest peer snapshot, and those to which pending wrong results lead back."""
 
     def readmit_later(self) -> None:
         """Makes the exclusion of a PNode from the session temporary."""
 
     def settled(self) -> None:
-        """Called when an interval is settled, so the session may finish."""
+        """Called when the audits of a range of steps are over, so the session may finish."""
 
     def advance(self) -> None:
-        """Called when a twin has finished a microbatch, so more may be opened."""
+        """Called when a twin has finished a microbatch, so the owner may start more microbatches."""
 
     def confirmed(self) -> None:
-        """Called when a host and its twin agree about a step, so it may be done."""
+        """Called when a host and its twin have signed the same results for a step, so the owner may count the step as done."""
 
     def replaced(self, peer: PeerId) -> None:
         """Called when a host or a twin is dropped. Snapshots that it was asked to take will not be complete."""

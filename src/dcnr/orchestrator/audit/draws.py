@@ -31,28 +31,28 @@ _RECEIPTS = "receipts.json"
 
 
 class AuditDraws:
-    """Makes this orchestrator's draws, and collects the others' for its own intervals. ``others``: whether others are alive."""
+    """This orchestrator's part in the lottery that selects hosts for audits. ``others``: whether other orchestrators are alive."""
 
     def __init__(self, effects: Effects, others: Callable[[], bool]) -> None:
         self._effects = effects
         self._others = others
         self._secret = ""
-        """The secret to which this orchestrator has committed; empty = it has not begun."""
+        """The secret for the next round of the audit lottery, whose hash this orchestrator has published; empty = none yet."""
         self._count = 0
         self._waiting: deque[tuple[Sha256, Callable[[Draw], None]]] = deque()
         self._drawing = False
         self._own: dict[Sha256, str] = {}
-        """Unsettled intervals of this orchestrator's sessions, with the store keys of their draws."""
+        """Store key of this orchestrator's lottery draw for each of its own step ranges whose audits are not over, by receipts' hash."""
         self._drawn: set[Sha256] = set()
-        """Intervals of other orchestrators for which this one has drawn."""
+        """Hashes of other orchestrators' stored receipts for which this one has already made its draw in the audit lottery."""
 
     def begin(self) -> None:
-        """Commit to a secret, and look for the intervals of other orchestrators from here on."""
+        """Joins the audit lottery: commits to a first secret, and starts polling for receipts that other orchestrators store."""
         self._draw(Sha256("")).ask(lambda draw: None)
         self._look_for_intervals()
 
     async def draw(self, receipts: IntervalReceipts) -> tuple[Draw, ...]:
-        """Store the receipts of an interval, and return the draws of all orchestrators that have answered in time."""
+        """Stores the receipts of a range of steps, and returns the audit lottery's draws of all orchestrators that answer in time."""
         id = receipts.id
         self._own[id] = ""
         await self._effects.write(f"{_INTERVALS}{id}/{_RECEIPTS}", receipts.to_bytes())
@@ -63,7 +63,7 @@ class AuditDraws:
         return (own, *await self._drawn_by_others(id))
 
     def over(self, receipts: IntervalReceipts, answers: Iterable[Signed]) -> None:
-        """Cleans up after a settled interval, and stores ``answers``, the receipts of its auditors, beside the draw."""
+        """Deletes the stored receipts of a step range whose audits are over, and stores its auditors' (``answers``) beside the draw."""
         id, effects = receipts.id, self._effects
         key = self._own.pop(id, "")  # It is missing if this orchestrator has taken the session over again meanwhile.
         if key and (signed := [signed_to_json(answer) for answer in answers]):
@@ -73,14 +73,14 @@ class AuditDraws:
             effects.flows.start(self._delete(id))
 
     async def _delete(self, interval: Sha256) -> None:
-        """Delete all draws for an interval."""
+        """Deletes all orchestrators' audit lottery draws for a range of steps from the store."""
         if keys := await self._effects.listed_once(f"{_INTERVALS}{interval}/"):
             self._effects.out.append(StoreDelete(keys=keys))
 
     # --- own draws ------------------------------------------------------------------------------------------
 
     def _draw(self, interval: Sha256) -> Asked[Draw]:
-        """Queues a draw for an interval. Draws are serialized, because each reveals the secret to which the previous one committed."""
+        """Queues a draw of the audit lottery. Draws are serialized, because each reveals the secret to which the previous one committed."""
 
         def ask(then: Callable[[Draw], None]) -> None:
             self._waiting.append((interval, then))
@@ -114,7 +114,7 @@ class AuditDraws:
     # --- draws of others ------------------------------------------------------------------------------------
 
     def _look_for_intervals(self) -> None:
-        """Draw for intervals that other orchestrators have stored, now and every few seconds."""
+        """Makes audit lottery draws for the receipts that other orchestrators have stored, now and every few seconds."""
         if self._others():
             self._effects.flows.start(self._draw_for_others())
         self._effects.after(self._effects.limits.draw_look_s, self._look_for_intervals)
@@ -139,7 +139,7 @@ class AuditDraws:
         return json_bytes(signed_to_json(sign(self._effects.signer, DRAW, draw.to_bytes())))
 
     async def _drawn_by_others(self, interval: Sha256) -> list[Draw]:
-        """The draws of other orchestrators for an interval of this one."""
+        """Reads the audit lottery draws that other orchestrators have made for a step range of this one."""
         prefix = f"{_INTERVALS}{interval}/"
         draws: list[Draw] = []
         for key in await self._effects.listed_once(prefix) or ():
@@ -150,7 +150,7 @@ class AuditDraws:
         return draws
 
     def _verified(self, data: bytes, interval: Sha256) -> Draw | None:
-        """The draw of an orchestrator of the charter for this interval; ``None`` = it is something else, or damaged."""
+        """Parses a stored audit lottery draw; ``None`` unless an orchestrator of the charter has signed it for these receipts."""
         community = self._effects.community
         assert community is not None
         try:

@@ -63,7 +63,7 @@ class EvidenceArchive:
         self._effects = effects
         self._shared_log = SharedLog(effects, lambda number: f"{PREFIX}{number:020d}", self._take)
         self._kept: list[tuple[str, int]] = []
-        """Id and bytes of the evidence that is kept, the newest last."""
+        """Id and size in bytes of each piece of evidence that stays in the store, the newest last."""
         self._old: set[str] = set()
         """Ids of the evidence that is to be deleted."""
         self._copying: Counter[SessionId] = Counter()
@@ -119,7 +119,7 @@ class EvidenceArchive:
         return self._keep_from(replace(evidence, objects=evidence.inputs), session, size_bytes, lambda: None)
 
     def expect_sum(self, session: SessionId) -> None:
-        """Announces uploads for a :meth:`keep_sum`. Until that has copied them, no object of ``session`` is deleted for other evidence."""
+        """Announces that PNodes upload evidence of a wrong gradient sum. Other evidence leaves them in place until :meth:`keep_sum` ends."""
         self._copying[session] += 1
 
     def keep_sum(self, evidence: WrongSum, session: SessionId, size_bytes: int) -> Sha256:
@@ -167,7 +167,7 @@ class EvidenceArchive:
         self.discard(outcomes)
 
     async def _describe(self, id: Sha256, sealed: bytes) -> None:
-        """Store the description, and delete old evidence."""
+        """Stores the signed description of new evidence, and deletes the evidence that exceeds the limits."""
         await self._effects.write(description_key(id), sealed)
         keys = await self._effects.listed_once(PREFIX) if self._old else None
         if old := tuple(key for key in keys or () if key.removeprefix(PREFIX).partition("/")[0] in self._old):
@@ -180,7 +180,7 @@ class EvidenceArchive:
         return signed[1 : number + 1]
 
     def discard(self, outcomes: Iterable[AuditorOutcome]) -> None:
-        """Delete what auditors have stored. Their last uploads may end a little later."""
+        """Deletes the inputs that auditors have uploaded as possible evidence, after a delay, because their last uploads may still run."""
         for outcome in outcomes:
             if outcome.audit:
                 self._effects.after(self._effects.limits.store_retry_s, partial(self._remove, outcome))

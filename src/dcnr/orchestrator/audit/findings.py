@@ -24,7 +24,7 @@ DOUBTS_MOST = 2
 """Number of doubts (contradicting another PNode, or failing to produce inputs for an audit) after which a session excludes a PNode. So a
 liar can cost it as many rollbacks, and one more when it is proven to lie."""
 GONE_MOST = 2
-"""Maximum rollbacks per hour to repeat steps whose audit failed because their base states were lost. Further ones stay unaudited."""
+"""Maximum rollbacks per hour to repeat steps that nobody could audit, their starting states being lost. Further ones stay unaudited."""
 
 
 class AuditFindings:
@@ -36,18 +36,18 @@ class AuditFindings:
         self._auditors = context.auditors
         self.excluded = context.excluded
         self.unproven: dict[PeerId, int] = {}
-        """The first step of each host that was not audited."""
+        """For each host, its first step in this session that no audit has confirmed. If it is caught later, all since then is in doubt."""
         self._doubts: dict[PeerId, set[PeerId | Instance]] = {}
         """Doubts per host: the PNodes that it has contradicted, and the placements in which it failed to produce inputs for an audit."""
         self._gone = 0
-        """Number of rollbacks in the last hour that count toward :data:`GONE_MOST`."""
+        """Number of rollbacks in the last hour that repeated steps whose starting states were lost to auditors (:data:`GONE_MOST`)."""
 
     # --- evidence and reports -------------------------------------------------------------------------------
 
     def accuse(
         self, audit: Audit, peer: PeerId, step: int, receipts: Sequence[m.Signed], outcomes: Sequence[AuditorOutcome]
     ) -> None:
-        """Stores the evidence against a PNode. ``receipts``: that PNode's receipts of the interval."""
+        """Stores the evidence that a PNode's result of ``step`` is wrong. ``receipts``: that PNode's, for all audited steps."""
         interval, number = audit.interval, step - audit.interval.first
         known = [interval.before[peer]] if peer in interval.before else []
         claimed = Account.from_bytes(receipts[number].body).result
@@ -102,7 +102,7 @@ class AuditFindings:
     def work(
         self, interval: Interval, host: PeerId, peer: PeerId, result: str, auditors: tuple[PeerId, ...] = ()
     ) -> SettledWork:
-        """The ledger item for ``peer`` having computed the stage of ``host``. Work that it cannot show in time earns no credit."""
+        """The ledger item for ``peer`` having computed the stage of ``host``: 0 FLOPs if it does not give auditors its inputs in time."""
         shown = peer not in interval.not_shown and not self._auditors.hands_over_slowly(peer)
         vnodes = [v for v, spot in interval.state.placement.items() if spot.peer == host and shown]
         rows = self._context.record().recipe.batch_size * len(interval.steps)
@@ -143,7 +143,7 @@ class AuditFindings:
         )
 
     def not_shown(self, interval: Interval, peer: PeerId) -> WrongResult:
-        """The finding for a PNode that cannot produce its inputs. Its work counts as not done, or it could dodge audits by restarting."""
+        """Returns the rollback for a PNode that cannot give auditors its inputs. If its work counted, it could dodge audits by restarting."""
         interval.not_shown.add(peer)
         first = interval.first
         reason = f"PNode {peer[:12]} cannot show how it has computed step {first}"
@@ -152,9 +152,9 @@ class AuditFindings:
         return WrongResult(instance=interval.instance, step=first, base=interval.base, reason=reason)
 
     def undecided(self, audit: Audit, step: int) -> WrongResult | None:
-        """The finding, if any, that repeats an interval whose audit had no result. Either a trusted auditor contradicts an untrusted host
-        from ``step`` on: then the host is excluded, but not accused. Or the interval's base states were lost: then the session rolls back
-        to a checkpoint, which auditors can read as well."""
+        """Returns the rollback, if any, that repeats steps whose audit had no result. Either a trusted auditor contradicts an untrusted
+        host from ``step`` on: then the host is excluded, but not accused. Or the states before the steps were lost: then the session rolls
+        back to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
         if not is_trusted(peer) and (by := contradicts(audit.accounts, audit.outcomes, is_trusted)):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
@@ -173,7 +173,7 @@ class AuditFindings:
         return WrongResult(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)
 
     def contradiction(self, interval: Interval, step: int, edges: Iterable[tuple[PeerId, PeerId, int]]) -> WrongResult:
-        """The finding for senders and receivers whose receipts differ about a tensor (:func:`dcnr.trust.intervals.contradictions`)."""
+        """Blames senders and receivers whose receipts differ about a tensor, and returns the rollback that repeats their steps."""
         reasons = []
         for sender, receiver, edge in edges:
             data = {"sender": sender, "receiver": receiver, "edge": edge, "step": step}

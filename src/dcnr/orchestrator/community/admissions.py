@@ -41,7 +41,7 @@ CHARTERS = "charter/"
 _INVITES = "community/invites/"
 _EXCLUDED = "community/excluded/"
 _NEWS_PER_S = 0.1
-"""Rate limit per member for ``CommunityNews``, which it sends on a new link and after news, if the store lacks a charter."""
+"""Rate limit for checking a member's ``CommunityNews``, by which it offers charter versions that the store may lack."""
 _NEWS_BURST = 10.0
 USES_MOST = 1000
 """Maximum number of machines per invite. Each takes one object in the store, and these are searched in order."""
@@ -116,7 +116,7 @@ class Admissions:
         """The machines that are known here to have joined by each invite, in slot order."""
 
     def begin(self) -> None:
-        """Read what other orchestrators have decided, now and every few seconds."""
+        """Reads new exclusions, charters and ledger entries from the store, now and every few seconds."""
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
@@ -182,14 +182,14 @@ class Admissions:
             await self._store(lambda: self._community.charters.unknown(news.charters))
 
     async def _store(self, missing: Callable[[], tuple[bytes, ...]]) -> None:
-        """Append charters until none is missing. Others may do the same."""
+        """Appends the charter versions that ``missing`` returns to the store until there is none. Other orchestrators may do the same."""
         while envelopes := missing():
             await self._charters.append(envelopes[0])
 
     # --- exclusions -----------------------------------------------------------------------------------------
 
     def _decide(self, data: bytes) -> None:
-        """Apply the next decision in the store."""
+        """Applies the next exclusion, readmission or revoked invite from the store, and disconnects newly excluded PNodes."""
         before = self._community.blocked
         value = self._community.decide(data)
         for peer in sorted(self._community.blocked - before):

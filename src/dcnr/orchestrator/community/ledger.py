@@ -28,7 +28,7 @@ LEDGER = "ledger entry"
 """Domain separation tag for the signatures of ledger entries."""
 _PREFIX = "community/ledger/"
 _WORKS_MOST = 10_000
-"""Maximum number of settled works in one ledger entry, which then has some 3 MB."""
+"""Maximum number of items (a PNode's steps with their audit result) in one ledger entry, which then has some 3 MB."""
 
 
 def entry_key(number: int) -> str:
@@ -58,7 +58,7 @@ def open_entry(data: bytes, community: Community) -> LedgerEntry:
 
 
 def credits_of(ledger: Ledger) -> tuple[m.Credit, ...]:
-    """The credit of each PNode in the ledger, most work first."""
+    """Each PNode's credit (FLOPs of accepted work) and audit history in the ledger, most work first."""
     ranked = sorted(ledger.records.items(), key=lambda item: (-item[1].credit_flops, item[0]))
     return tuple(
         m.Credit(peer=peer, flops=float(record.credit_flops), passed=record.passed, quarantines=len(record.failures))
@@ -79,19 +79,19 @@ class StoredLedger(Ledger):
         self._changed = changed
         self._shared_log = SharedLog(effects, entry_key, self._take)
         self._busy = False
-        """Whether a synchronization is in progress: the store may answer late."""
+        """Whether the ledger is being read from or written to the store. No second round starts meanwhile, since the store may be slow."""
         self._written_at: Instant | None = None
         self._waiting: list[SettledWork] = []
-        """Work that was settled here and is not yet stored. It stays short: steps settle only when the store accepts their receipts."""
+        """Work and audit results that this orchestrator has yet to append. Few, because audits also need the store to accept receipts."""
         self._newest: tuple[int, tuple[SettledWork, ...]] = 0, ()
-        """Number and works of the newest entry that this orchestrator has written."""
+        """Number and items of this orchestrator's newest ledger entry, to write them again if the others have missed it."""
         self._reported: dict[PeerId, str] = {}
-        """PNodes in quarantine, with the reasons."""
+        """The quarantined PNodes, with the reasons, as last reported to the ``changed`` callback."""
         self.stored: dict[int, bytes] = {}
-        """The entries as they are stored, from the newest complete state on."""
+        """The signed ledger entries by number, from the newest one with a snapshot on, for clients that verify the ledger."""
 
     def settle(self, works: Iterable[SettledWork]) -> None:
-        """Queues settled work for the next batched write. Until then, only its failures take effect here."""
+        """Queues PNodes' work with its audit results for the next ledger entry. Until that is written, only failures take effect here."""
         self._waiting += works
         if any(work.result == FAILED for work in self._waiting):
             self._report_changes()
@@ -109,7 +109,7 @@ class StoredLedger(Ledger):
         return max(0.0, self.record(peer).until_unix_s - self._effects.unix_s())
 
     def credit(self, *, entries: bool) -> m.CreditList:
-        """The credit of all PNodes, and with ``entries`` everything from which others can compute it."""
+        """Each PNode's credit (FLOPs of accepted work), and with ``entries`` the signed documents from which others can compute it."""
         return m.CreditList(
             community=self._community.id,
             credits=credits_of(self),

@@ -40,9 +40,9 @@ class Operators:
         self._certificates = Certificates()
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._complete = False
-        """Whether everything that was in the store at the start has been read."""
+        """Whether all certificates that were in the store at this orchestrator's start have been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
-        """Unix times between which the result of :meth:`judge` holds (the clock may be set back). The end is 0 after a new certificate."""
+        """Unix times between which no PNode's trust changes (the clock may be set back). The end is 0 after a new certificate."""
 
     def begin(self) -> None:
         """Reads new certificates from the store, now and every few seconds."""

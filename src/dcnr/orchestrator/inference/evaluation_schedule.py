@@ -15,7 +15,7 @@ OnEvaluated = Callable[[Evaluated | str], None]
 
 
 def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
-    """The results that :meth:`EvaluationSchedule.logged` has put into a stored log entry, by step. A malformed entry has none."""
+    """Extracts the evaluation results from a stored entry of a session's log, by step. A malformed entry has none."""
     try:
         body = Entry.from_bytes(entry).body
         return {int(data["step"]): data for data in (*body.get("earlier_validations", ()), body["validation"])}
@@ -24,7 +24,7 @@ def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
 
 
 class EvaluationSchedule:
-    """Schedules a session's evaluations. ``compute`` starts one (checkpoint, most examples, callback); ``emit``, then ``over`` follow it."""
+    """Schedules a session's evaluations. ``compute`` starts one, ``emit`` gets its result, and ``over`` is called after each."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class EvaluationSchedule:
         self._unlogged: list[Mapping[str, Any]] = []
 
     def logged(self) -> dict[str, Any]:
-        """Fields for the log entry that is being written: the newest result, and earlier ones that no entry has yet."""
+        """Evaluation results to put into the log entry that is being written: the newest, and earlier ones that no entry has yet."""
         earlier, self._unlogged = self._unlogged[:-1], []
         if not self.newest:
             return {}

@@ -23,7 +23,7 @@ FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
 PRECISIONS = ("fp16", "float32")
 _View = tuple[Any, ...]
-"""The parts of an update whose change a client must hear of. The first is the id of the model version."""
+"""Summary of a model's replicas, by which changes are found that subscribers must hear of. It starts with the model version's id."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -37,7 +37,7 @@ class _Subscription:
     """The replica set of newer weights, until it can take over."""
     renewed_at: Instant
     followers: dict[int, _View | None] = field(default_factory=dict)
-    """The subscribers' request ids, each with the last update that it was sent."""
+    """The subscribers' request ids, each with a summary of the replica list that it was last sent; ``None`` = nothing yet."""
 
 
 class ServedModels:

@@ -20,7 +20,7 @@ from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
 
 RESULT = -1
-"""Edge number of a placement's first output; further ones count down. Microbatches wait for outputs too: ``Done`` may arrive first."""
+"""Frame edge number of the first model output sent to the orchestrator; further ones count down. An output may arrive after ``Done``."""
 
 
 @dataclass(slots=True)
@@ -66,7 +66,7 @@ class ReadOnlyPlacement(ABC):
         self.ready = self.closed = False
         self.used_at = self.effects.now
         self.newest_step = self.done_step = 0
-        """Each microbatch is a step of its own: the newest one that was opened, and the one up to which all are done."""
+        """The newest microbatch that was started, and the one up to which all are done. Here each microbatch counts as a step."""
         self.waiting: dict[int, set[int]] = {}
         """Per open microbatch, the segments and outputs (see :data:`RESULT`) that are outstanding."""
         self.opened: dict[int, dict[PeerId, m.OpenMicrobatch]] = {}
@@ -98,7 +98,7 @@ class ReadOnlyPlacement(ABC):
 
     @property
     def network(self) -> Network:
-        """The model: in its serving form if outputs are needed, else as in training."""
+        """The model that the hosts compute: rewritten for inference if outputs are needed, else as in training."""
         return self.owner.served if self.results else self.owner.network
 
     @property

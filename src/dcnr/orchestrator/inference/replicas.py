@@ -34,7 +34,7 @@ class ModelVersion:
     """A model with particular weights, precision and tokenizer, as replicas serve it."""
 
     owner: Owner
-    """The session whose checkpoint this is, or a stand-in for one that holds the weights of a release."""
+    """The session whose checkpoint is served. For a release, a stand-in session that only holds its weights."""
     step: int
     manifest: CheckpointManifest
     precision: str
@@ -127,9 +127,9 @@ class ReplicaSet:
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which a replica failed: the end of their backoff, and the reason."""
     _avoided: dict[PeerId, Instant] = field(default_factory=dict)
-    """PNodes that did not respond to a client, each with the time until which its replica does not count."""
+    """PNodes that did not respond to a client, each with the time until which its replica is not counted as capacity."""
     _needed_at: Instant = Instant(0.0)
-    """The last time at which the load needed all replicas."""
+    """The last time at which no replica was surplus. The slowest one is ended when this is ``serving_ttl_s`` ago."""
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
 
@@ -139,7 +139,7 @@ class ReplicaSet:
 
     @property
     def sufficient(self) -> bool:
-        """Whether this set can replace an older one: it has capacity for that one's requests, or will not soon gain any."""
+        """Whether these replicas can replace those of older weights: they have capacity for their requests, or will not soon gain any."""
         ready = [replica for replica in self.replicas.values() if replica.ready]
         begun = [replica.begun_at for replica in self.replicas.values() if not replica.ready]
         growing = any(self.effects.now - at < self.effects.limits.serving_retry_s for at in begun)
@@ -151,7 +151,7 @@ class ReplicaSet:
 
     @property
     def failing(self) -> bool:
-        """Whether no PNode can load these weights, for example because their objects were deleted."""
+        """Whether this model version has no replica after recent failures, for example because its weights were deleted."""
         return not self.replicas and bool(self._failed)
 
     def avoid(self, peers: Collection[PeerId]) -> None:

@@ -36,7 +36,7 @@ class RequestQueue(ReadOnlyPlacement, Generic[R]):
     """Whether a retry may use the newest checkpoint if its own was deleted or cannot be read."""
     queue: deque[R]
     current: R | None = None
-    """The request of the open microbatch. Its client may be gone when the output arrives."""
+    """The client request that the hosts are computing. Its client may be gone when the output arrives."""
 
     @abstractmethod
     def _inputs(self, request: R) -> tuple[m.InlineTensor, ...]:
@@ -44,7 +44,7 @@ class RequestQueue(ReadOnlyPlacement, Generic[R]):
 
     @abstractmethod
     def accept(self, frame: m.TensorFrame) -> None:
-        """Takes over an output of the current request, which :meth:`admit` has accepted."""
+        """Takes ownership of a model output that a host has sent for the current request, after :meth:`admit` has accepted it."""
 
     def _release(self, request: R) -> None:
         """Releases the tensors that the orchestrator holds for a request."""

@@ -67,7 +67,7 @@ class Serving:
         self._enqueue(ForwardPasses, ForwardRequest(id=request, message=message), owner, base, results, message.rows)
 
     def _forward_base(self, owner: Owner, step: int) -> Base | None:
-        """The checkpoint for a forward pass. One that was deleted after the first batch can be used while it is placed."""
+        """The checkpoint for a forward pass. One that was deleted after the first batch stays usable while PNodes have it loaded."""
         for placement in self._placements.values():
             if placement.owner is owner and placement.base.step == step:
                 return placement.base
@@ -87,7 +87,7 @@ class Serving:
         results: tuple[m.OutputRef, ...],
         rows: int,
     ) -> None:
-        """Adds a request to a placement that fits it, or to a new one."""
+        """Queues a client request on a read-only placement of the same checkpoint and outputs, or starts a new one for it."""
         for other in self._queues():
             if other.owner is owner and (other.base, other.results) == (base, results) and other.rows >= rows:
                 other.queue.append(queued)

@@ -27,7 +27,7 @@ class ModelLayout:
 
     vnodes: tuple[VNodeId, ...]
     cuts: tuple[int, ...]
-    """Indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
+    """Possible stage boundaries: the indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
     weights: tuple[int, ...]
     """Prefix sums of the VNodes' weights, in bytes."""
     position: tuple[int, ...]
@@ -89,7 +89,7 @@ def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[
 def divide(
     layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]
 ) -> tuple[m.ModelPart, ...]:
-    """The stages on the fewest PNodes, then with the least time per token; () = too little memory. ``failed``: PNodes to leave out."""
+    """Splits a replica into stages: fewest PNodes first, then least time per token; () = too little memory. ``failed``: PNodes to omit."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
     free = {
         peer: nodes.free_bytes(node, None) - limits.serving_overhead_bytes

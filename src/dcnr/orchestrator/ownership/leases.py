@@ -36,7 +36,7 @@ class _ObservedLease:
     addresses: tuple[str, ...] = ()
     unchanged_s: float = 0.0
     blind_s: float = 0.0
-    """For how long the lease has said that its orchestrator has no PNode."""
+    """For how long the other orchestrator has reported in its lease that no PNode is connected to it."""
     read_at: Instant | None = None
 
 

@@ -132,7 +132,7 @@ class Sessions:
     # --- reading a session ----------------------------------------------------------------------------------
 
     async def read(self, session: SessionId) -> None:
-        """Reads a session's record, model and log, then owns or follows it."""
+        """Reads a session's record, model and log. Then takes it over if it was this orchestrator's, or else watches its owner."""
         if session not in self._being_read:
             self._being_read[session] = []
             self._effects.flows.start(self._read(session))
@@ -204,7 +204,7 @@ class Sessions:
             self._leases.reset_expiry(peer)
 
     def _superseded(self, owner: Owner) -> None:
-        """Follow a session, because another orchestrator owns it, or forget it, because another one has deleted it."""
+        """Handles the loss of a session to another orchestrator: rereads it and watches its new owner, or forgets it if it was deleted."""
         if owner.state.status == "deleted":
             self._forget(owner.id, owner.state)
         elif self.owners.get(owner.id) is owner:
@@ -276,7 +276,7 @@ class Sessions:
         return self._leases.expired(peer, self._effects.limits.recover_wait_s if hosts else 0.0)
 
     async def _take_over(self, owner: Owner) -> None:
-        """Takes a followed session over, unless the end of its log shows that another orchestrator was first or that it has ended."""
+        """Takes over another process's session, unless the end of its log shows that another orchestrator was first or that it has ended."""
         while True:
             before = _owner_of(owner)
             owner = await self.fresh(owner)
@@ -317,7 +317,7 @@ class Sessions:
         return sum(owner.state.status not in ENDED for owner in self.owners.values())
 
     def place_if_waiting(self) -> None:
-        """Let all waiting sessions try again."""
+        """Retries the placement of all sessions that wait for one, oldest first."""
         for owner in self.oldest_first():
             owner.placing.place_if_waiting()
 
@@ -364,7 +364,7 @@ class Sessions:
         return owner
 
     async def _apply(self, owner: Owner, entries: list[bytes]) -> Owner:
-        """Apply new entries of the log."""
+        """Updates a session that this orchestrator does not command with new entries of its log, and returns its current object."""
         state = owner.state
         try:
             for entry in map(Entry.from_bytes, entries):

@@ -21,7 +21,7 @@ LAST_EPOCH = 1 << 48
 
 
 class Succession:
-    """Announces that this store continues a lost one, or exits if it was itself continued elsewhere. ``store``: the store's URL."""
+    """Announces that this store is a mirror that replaced a lost one, or exits if its own mirror has replaced it. ``store``: its URL."""
 
     def __init__(self, effects: Effects, lineage: Lineage, store: str) -> None:
         self.lineage = lineage
@@ -29,7 +29,7 @@ class Succession:
         self._store = store
         self._community = "" if effects.community is None else effects.community.id
         self.statement: tuple[m.Signed, ...] = ()
-        """The lineage statement that PNodes get; empty unless this store was continued from a mirror."""
+        """The statement for PNodes that this store has replaced a lost one, whose mirror it was; empty otherwise."""
         if lineage.continued:
             body, signer = lineage.statement(self._community), effects.signer
             unsigned = m.Signed(body=body, key=b"", signature=b"")
@@ -37,14 +37,14 @@ class Succession:
         self._superseded = False
 
     def when_sure(self, begin: Callable[[], None]) -> None:
-        """Calls ``begin`` when writing is safe. If the mirror could not be asked whether it was continued, PNodes first get time to say so."""
+        """Calls ``begin`` when the store may be written. If its mirror may have replaced it, PNodes first get time to say so."""
         if self.lineage.unsure:
             self._effects.after(self._effects.limits.ask_peers_s, lambda: None if self._superseded else begin())
         else:
             begin()
 
     def heard(self, statements: tuple[m.Signed, ...]) -> None:
-        """Exits if a lineage statement from a PNode supersedes this store. In a community, an orchestrator must have signed it."""
+        """Exits if a PNode brings a statement that a mirror has replaced this store. In a community, an orchestrator must have signed it."""
         community = self._effects.community
         for statement in statements[:1]:
             if set(self.lineage.stores[-1:]).isdisjoint(stores_in(statement.body, self._community)[:-1]):
@@ -56,7 +56,7 @@ class Succession:
                 self.end()
 
     def end(self) -> None:
-        """Exits because this store was continued elsewhere, after noting that in the store for later starts, if possible."""
+        """Exits because this store's mirror has replaced it, after noting that in the store for later starts, if possible."""
         if self._superseded:
             return
         self._superseded = True

@@ -14,15 +14,15 @@ BACKWARD_WORK = 3.0
 KERNEL_SHARE = 0.4
 """Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
 FRAME_S = 2e-5
-"""Cost of a frame in addition to its bytes. Latency does not count, because the window hides it. The processor time of a frame is higher,
-1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
+"""Time to send a tensor between stages, besides that for its bytes. Latency does not count, because pipelining hides it. The processor time
+is higher, 1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
 SLOWEST_GFLOPS = 1e-6
 """Smallest assumed speed of a PNode, which limits predicted times."""
 CUT = 16
 """Each cut beyond those of a chain on as many PNodes costs the slowest PNode's time divided by this, because tensors that arrive wait
 until a task ends. On two PNodes with eight microbatches, a second cut cost about 5 % (two short runs with and without it)."""
 CUTS_MOST = 4
-"""Largest number of cuts that cost time. Those between parallel branches hardly do."""
+"""Most extra stage boundaries that the placement's cost penalizes. Those between parallel branches hardly cost time."""
 
 
 def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> Memory:
@@ -45,7 +45,7 @@ def need_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> int:
 
 
 def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
-    """The model's placement units, sized for each of ``windows`` (numbers of open microbatches)."""
+    """The model's groups of VNodes that must share a PNode, sized for each of ``windows`` (numbers of microbatches in flight)."""
     network = problem.network
     by_window: dict[int, list[Unit]] = {window: [] for window in windows}
     for groups in network.placement_units():
@@ -93,7 +93,7 @@ def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
 
 
 class _LinkTimes(dict[int, int]):
-    """Picoseconds of a link by PNode, each computed when it is first needed: few PNodes are tried for a unit of many."""
+    """Transfer time in picoseconds between two groups of VNodes, by PNode. Computed lazily: few of many PNodes are tried for each."""
 
     def __init__(self, link: UnitLink, candidates: list[Candidate]) -> None:
         super().__init__()
@@ -107,19 +107,19 @@ class _LinkTimes(dict[int, int]):
 
 
 def slowest_of(spent: Sequence[int], cuts: int, hosts: int) -> int:
-    """The slowest PNode's time, with the penalty for cuts beyond those of a chain on ``hosts`` PNodes."""
+    """The slowest PNode's time per microbatch, with a penalty for more stage boundaries than a chain on ``hosts`` PNodes has."""
     slowest, additional = max(spent), cuts - hosts + 1
     return slowest if additional <= 0 else slowest + slowest * min(additional, CUTS_MOST) // CUT
 
 
 def cost_of(spent: Sequence[int], cuts: int, hosts: int) -> tuple[int, int]:
-    """The score to minimize: the slowest PNode's time with the penalty for cuts, then the total time of all PNodes."""
+    """The score that placement minimizes: the slowest PNode's time with a penalty for extra stage boundaries, then the total time."""
     return slowest_of(spent, cuts, hosts), sum(spent)
 
 
 class Stages:
-    """A partial assignment of units to PNodes (-1 = none yet), with its time and memory costs, which are updated incrementally. Times are
-    integer picoseconds, so that removing a unit exactly reverses adding it."""
+    """The search's partial assignment of units (VNodes that must share a PNode) to PNodes (-1 = none yet), with incrementally updated time
+    and memory. Times are integer picoseconds, so that removing a unit exactly reverses adding it."""
 
     def __init__(self, units: list[Unit], candidates: list[Candidate]) -> None:
         self.units = units
@@ -134,27 +134,27 @@ class Stages:
         """Replaces the whole assignment, and recomputes its costs."""
         self.assignment = [-1] * len(self.units)
         self.spent = [0] * len(self.candidates)
-        """Time per PNode and microbatch, with links to assigned units."""
+        """Predicted picoseconds per microbatch of each candidate PNode: computing, and transfers to the VNodes assigned so far."""
         self.members: list[set[int]] = [set() for _ in self.candidates]
         self._held = [0] * len(self.candidates)
         self._open = [0] * len(self.candidates)
-        """Bytes for links to units that are not yet assigned, which are needed unless they are assigned to the same PNode."""
+        """Per PNode, buffer bytes for tensors exchanged with unassigned VNodes: needed unless those are assigned to the same PNode."""
         self._transient = [0] * len(self.candidates)
         self.cuts = 0
-        """Number of links between units on different PNodes."""
+        """Number of stage boundaries in the assignment: pairs of connected VNode groups that are on different PNodes."""
         for unit, host in enumerate(assignment):
             if host != -1:
                 self.put(unit, host)
 
     def put(self, unit: int, host: int) -> None:
-        """Assign a unit that is not assigned."""
+        """Assigns an unassigned group of VNodes (``unit``) to a PNode, and updates the predicted time and memory."""
         self._change(unit, host, 1)
         self.assignment[unit] = host
         self.members[host].add(unit)
         self._transient[host] = max(self._transient[host], self.units[unit].transient_bytes)
 
     def take(self, unit: int) -> int:
-        """Undo :meth:`put`. Returns the unit's PNode."""
+        """Removes a group of VNodes (``unit``) from its PNode, exactly reversing :meth:`put`. Returns that PNode's index."""
         host = self.assignment[unit]
         self.assignment[unit] = -1
         self.members[host].remove(unit)
@@ -181,7 +181,7 @@ class Stages:
                 held[other] += sign * link.kept_there_bytes
 
     def after(self, moves: Mapping[int, int]) -> tuple[list[int], int]:
-        """Previews ``spent`` and ``cuts`` after moving units to other PNodes, which is much faster than moving them."""
+        """Predicts the PNodes' times and the number of stage boundaries after moving VNode groups, much faster than moving them."""
         spent, cuts = list(self.spent), self.cuts
         for unit, host in moves.items():
             here = self.assignment[unit]
@@ -222,7 +222,7 @@ class Stages:
         return self._work[unit][host]
 
     def need(self, host: int) -> int:
-        """Bytes on a PNode. Before all units are assigned, this is a lower bound."""
+        """Memory in bytes that the assignment needs on a PNode. Before all VNodes are assigned, this is a lower bound."""
         return self._held[host] + self._transient[host]
 
     def may_fit(self, hosts: Iterable[int]) -> bool:
@@ -248,7 +248,7 @@ class Stages:
         return times
 
     def around(self, unit: int) -> set[int]:
-        """The PNodes of the unit and of the units with which it exchanges tensors."""
+        """The PNodes that host a group of VNodes (``unit``) and the groups with which it exchanges tensors."""
         return {self.assignment[other] for other in (unit, *self.units[unit].links)} - {-1}
 
 

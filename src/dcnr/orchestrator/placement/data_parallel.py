@@ -23,7 +23,7 @@ ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
 """Cost per gradient value of quantizing and adding it, of encoding or decoding it, and of its AdamW update, in FLOPs of a matrix
 multiplication that takes the same time (measured on one thread)."""
 HOME_BYTES_PER_S = 1e7
-"""Upload speed below which a PNode is assumed to be on a home connection, so that the next two values apply."""
+"""Upload speed below which a PNode is assumed to be on a home connection, with a faster downlink and high latency."""
 HOME_DOWN_FACTOR = 5
 """Ratio of download to upload speed on a home connection."""
 HOME_WAITS_S = 1.0

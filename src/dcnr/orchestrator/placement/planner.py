@@ -44,8 +44,8 @@ class Planner:
         """Whether a placement for a waiting session is being computed."""
 
     async def placement(self, age: Age, problem: Callable[[], Problem]) -> tuple[Problem, Placement | str]:
-        """Waits for the session's turn (oldest first), then builds its ``problem`` and solves it. The next turn begins only when the
-        calling flow waits again, so that it can reserve memory first."""
+        """Runs the placement search for a session, one at a time and oldest first; ``problem`` is built when its turn comes. The next turn
+        begins only when the calling flow waits again, so that it can reserve memory first."""
         turn = _Turn(age=age, problem=problem)
 
         def ask(then: Callable[[tuple[Problem, Placement | str]], None]) -> None:

@@ -81,7 +81,7 @@ class Problem:
     momentum: float
     delay: int
     prefer_class: str
-    """The numeric class on which the session has run so far; empty = none yet."""
+    """The numeric class on which the session has run so far, which placement prefers to keep its bits; empty = none yet."""
     window_extra: int
     only: frozenset[VNodeId] | None = None
     current: Mapping[VNodeId, PeerId] = field(default_factory=dict)

@@ -31,9 +31,9 @@ from dcnr.orchestrator.placement.units import merged, paired
 from dcnr.session.recipe import PORTABLE
 
 IMPROVE_MOST = 1500
-"""Largest units x (units + PNodes) for which local search runs. Up to this size, a placement takes up to 0.6 s (measured)."""
+"""Largest placement problem, in units x (units + PNodes), that gets a local search. A placement then takes up to 0.6 s (measured)."""
 EXACT_UNITS_MOST = 24
-"""Largest number of units for branch and bound."""
+"""Largest number of units (groups of VNodes that must share a PNode) for which placement also runs branch and bound."""
 BRANCHES_MOST = 10_000
 """Budget of branch and bound, in branches: 0.2 s (measured). Seven units on four PNodes have 22,000, of which it tries a few hundred."""
 GOOD_ENOUGH = 1.01
@@ -202,7 +202,7 @@ def _assignment(problem: Problem, stages: Stages, in_pairs: bool = True) -> list
 
 
 def _staying(problem: Problem, stages: Stages, assignment: Sequence[int]) -> set[int]:
-    """The PNodes on which VNodes stay."""
+    """The PNodes on which a new assignment leaves at least one VNode of the current placement."""
     return {
         host
         for unit, host in zip(stages.units, assignment, strict=True)
@@ -299,7 +299,7 @@ def _split(stages: Stages) -> list[int] | None:
 
 
 def _spread(stages: Stages, stays: Sequence[int]) -> list[int] | None:
-    """Assign units as in ``stays``, then the others, largest first, to the PNode with enough memory that would finish first."""
+    """Greedy first placement: VNode groups stay as in ``stays``; the others go, largest first, to the PNode with room that finishes first."""
     stages.load(stays)
     for unit in sorted((u for u, host in enumerate(stays) if host == -1), key=lambda u: -stages.units[u].alone_bytes):
         for host in sorted(stages.hosts, key=lambda h: stages.spent[h] + stages.compute(unit, h)):

@@ -17,26 +17,26 @@ class UnitLink:
     bytes: int = 0
     """Bytes per microbatch, gradients included."""
     kept_bytes: int = 0
-    """Buffer bytes that this end of the link needs for all open microbatches."""
+    """Bytes that this group of VNodes needs to buffer the connection's tensors for all microbatches in flight, if the two are apart."""
     kept_there_bytes: int = 0
-    """Buffer bytes that the other end of the link needs."""
+    """Bytes that the other group of VNodes needs to buffer the connection's tensors, if the two are on different PNodes."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Unit:
-    """VNodes that must be on one PNode. Memory that adds up over units is separate from memory that does not."""
+    """A group of VNodes that must be on one PNode: the smallest piece that placement assigns, with its work and memory."""
 
     vnodes: tuple[VNodeId, ...]
     gflop: float
-    """Work per microbatch, at the kernels' share of the peak speed."""
+    """GFLOP of these VNodes per microbatch, scaled up because kernels reach only a share of a PNode's peak speed."""
     alone_bytes: int
-    """Memory of this unit if it is hosted alone."""
+    """Memory that this group of VNodes needs on a PNode that hosts nothing else."""
     held_bytes: int
-    """Memory that the unit always needs, without the buffers of its links."""
+    """Memory that this group of VNodes always needs, without buffers for tensors of other PNodes. It adds up over a PNode's groups."""
     transient_bytes: int
-    """Memory while a task runs. Only the largest one of the units on a PNode counts."""
+    """Memory that this group of VNodes needs only while it computes. Only the largest such value on a PNode counts."""
     links: dict[int, UnitLink] = field(default_factory=dict)
-    """The unit's links, by the index of the other unit."""
+    """This VNode group's traffic with each group that it has edges with, by that group's index."""
 
 
 def paired(units: Sequence[Unit]) -> list[int]:
@@ -51,7 +51,7 @@ def paired(units: Sequence[Unit]) -> list[int]:
 
 
 def merged(units: Sequence[Unit], part_of: Sequence[int]) -> list[Unit]:
-    """The units of the coarser graph that the matching ``part_of`` of :func:`paired` gives."""
+    """Coarsens the placement graph: merges the VNode groups that :func:`paired` has given the same index in ``part_of``."""
     members: list[list[Unit]] = [[] for _ in range(max(part_of) + 1)]
     for unit, whole in zip(units, part_of, strict=True):
         members[whole].append(unit)

@@ -83,10 +83,10 @@ class Clients:
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self._stand_ins: dict[tuple[NetworkId, str], Owner] = {}
-        """Stand-in owners for weights without a session, by (model, release id); release '' = the model's initial weights."""
+        """Stand-in sessions, never trained or stored, that serve weights, by (model, release id); '' = the model's initial weights."""
 
     async def _owned(self, name: str) -> Owner:
-        """A session that is owned here or has no owner. Raises :class:`NotOwner`, which tells the client who owns it."""
+        """Finds a session that this orchestrator owns, or that nobody does. Raises :class:`NotOwner`, which tells the client the owner."""
         owner = await self._sessions.fresh(await self._sessions.find_new(name, self._sessions.find))
         if owner.phase is Phase.FOLLOWED:
             peer, addresses = self._owner_address(owner)
@@ -101,7 +101,7 @@ class Clients:
         return owner
 
     async def _as_owner(self, name: str, work: Callable[[Owner], Flow[T]]) -> T:
-        """The result of ``work``, which writes to the log of a session that is owned here or has no owner."""
+        """Runs ``work``, which writes to a session's log, as the session's owner. Retries if another orchestrator wrote first."""
         while True:
             owner = await self._owned(name)
             try:
@@ -235,7 +235,7 @@ class Clients:
             await self._wait_briefly(self.releases.fresh())
 
     async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
-        """The session that ``find`` returns for ``target``, or else the stand-in owner of the release with that name."""
+        """The session that ``find`` returns for ``target``, or else a stand-in session that holds the release of that name."""
         try:
             return await self._sessions.find_new(target, find)
         except UnknownName:
@@ -328,7 +328,7 @@ class Clients:
         )
 
     def _trained(self, target: str, missing: type[DCNRError] = Unavailable) -> Owner:
-        """Finds a session by id, or a model's newest session with a commit. Raises ``missing`` if the model has none."""
+        """Finds a session by id or name, or a model's newest session with a checkpoint. Raises ``missing`` if the model has none."""
         try:
             return self._sessions.find(target)
         except UnknownName:
@@ -341,7 +341,7 @@ class Clients:
         return max(owners, key=lambda o: (o.record.created_unix_s, o.id))
 
     def _served(self, target: str) -> Owner:
-        """Finds a session by id, or a model's newest session with a commit, else its newest session, else its initial weights."""
+        """Finds a session by id or name, or a model's newest session with a checkpoint, else its newest one, else its initial weights."""
         if initial := [owner for owner in self._stand_ins.values() if owner.id == target]:
             return initial[0]
         try:
@@ -354,7 +354,7 @@ class Clients:
         return self._without_session(network)
 
     def _without_session(self, network: Network, release: Release | None = None) -> Owner:
-        """A stand-in owner through which the weights of a release, or a model's initial weights, are served."""
+        """Returns a stand-in session, never trained or stored, through which a release's or a model's initial weights are served."""
         key = (network.id, "" if release is None else release.id)
         if (known := self._stand_ins.get(key)) is not None:
             return known
@@ -484,7 +484,7 @@ def _is_extended(owner: Owner, message: m.ControlSession) -> bool:
 
 
 def _extension(owner: Owner, message: m.ControlSession) -> Extension:
-    """The requested steps and their learning rate. Raises :class:`UsageError`."""
+    """Validates a request to extend a session, and returns the new total of steps with their learning rate. Raises :class:`UsageError`."""
     recipe = owner.recipe
     if message.steps <= recipe.steps:
         raise UsageError(

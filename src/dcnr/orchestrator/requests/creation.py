@@ -127,8 +127,8 @@ class Creation:
         return recipe
 
     async def _source(self, name: str, network: Network) -> tuple[Learned, InitialCheckpoint]:
-        """Find the commit that ``SESSION[@STEP]`` names, or the release. Raises :class:`UsageError`, or :class:`InvalidNetwork` with
-        every parameter that differs."""
+        """Resolves ``--init-from``: a checkpoint as ``SESSION[@STEP]``, or a release. Raises :class:`UsageError`, or
+        :class:`InvalidNetwork` with every parameter that differs."""
         session, step = checkpoint_named(name)
         try:
             owner = self._sessions.find(session)

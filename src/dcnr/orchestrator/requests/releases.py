@@ -86,7 +86,7 @@ class StoredReleases:
         await self._describe(self._state.known)
 
     async def _describe(self, ids: Iterable[str]) -> None:
-        """Read the descriptions of releases."""
+        """Reads and caches the descriptions of these releases from the store. An unreadable one is reported once."""
         for id in [id for id in ids if id not in self._described]:
             data = await self._effects.read(description_key(id))
             try:
@@ -438,7 +438,7 @@ class StoredReleases:
     # --- rolling back ---------------------------------------------------------------------------------------
 
     async def _roll_back(self, model: str, id: str, *, force: bool) -> m.ReleaseList:
-        """Withdraw release ``id`` if it is still the current one of ``model``. Raises :class:`Refused` if nothing would replace it."""
+        """Rolls ``model`` back from release ``id``, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
         promoted = self._state.promoted
         while promoted.get(model, [""])[-1] == id:
             if promoted[model] == [id] and not await self._promote_base(model, id, force=force):

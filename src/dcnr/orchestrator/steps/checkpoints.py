@@ -37,26 +37,26 @@ class Checkpoints(Snapshots[Checkpoint]):
     ) -> None:
         super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=commits.stateful)
         self.full = ""
-        """Why the store refuses objects of this session; '' = it accepts them."""
+        """Why the store is too full for this session's checkpoints; '' = it accepts them."""
         self.busy = False
         """Whether a commit is being verified or older ones are being dropped. No checkpoint starts meanwhile."""
         self.on_commit: Callable[[int], None] = lambda step: None
         """Called with the step of every commit."""
         self._gated = 0
-        """Newest step for which it is decided whether its states are stored."""
+        """Newest step whose checkpoint has been started or is not to be taken any more, so that it is not considered again."""
         self._save_interval = SaveInterval(
             effects.now, prior_s=effects.limits.fallback_prior_s, least_s=effects.limits.commit_least_s
         )
         """Schedule of the checkpoints that are taken in addition to those of the recipe."""
         self._refusals = 0
-        """Number of consecutive failures to store the last state."""
+        """Number of consecutive failures of the session's final checkpoint."""
         self._reported: set[str] = set()
-        """Reasons of failures to store the last state that have already been reported."""
+        """Reasons for which the session's final checkpoint has failed, and which clients were already told."""
         self._pause_s = 0.0
-        """Backoff before the last state is requested again."""
+        """Backoff before the session's final checkpoint is requested again after a failure."""
         self._again_at = Instant(0.0)
         self._busy_since = effects.now
-        """Start of the store work that has set :attr:`busy`."""
+        """When the current verification or deletion of checkpoints began; for a new checkpoint, when its step was done."""
         self._due = 0, effects.now
         """The newest step whose checkpoint has fallen due, and when that step was ready to begin."""
         self._interval_s = 0.0
@@ -71,31 +71,31 @@ class Checkpoints(Snapshots[Checkpoint]):
 
     @property
     def committing(self) -> bool:
-        """Whether all objects are stored and ``Commit`` is being written, so that nothing can prevent the commit."""
+        """Whether a checkpoint is fully uploaded and its ``Commit`` entry is being written, so that it cannot be abandoned any more."""
         return self._current is not None and self._current.committing
 
     # --- when -----------------------------------------------------------------------------------------------
 
     def due(self, step: int) -> bool:
-        """Whether the state after ``step`` should be stored, if the store is fast enough."""
+        """Whether the recipe asks for a checkpoint after ``step``. On a slow store it may still be skipped."""
         recipe = self._owner.recipe
         return step == recipe.steps or (recipe.checkpoint_every > 0 and step % recipe.checkpoint_every == 0)
 
     def _early(self, step: int) -> bool:
-        """Whether an additional commit is worth its cost, because steps are slow or losses that go back to a commit are
-        frequent. It must be complete before the recipe's next commit is due."""
+        """Whether a checkpoint beyond the recipe's is worth its cost, because steps are slow or failures often force a rollback to one. It
+        must be complete before the recipe's next one is due."""
         every, last = self._owner.recipe.checkpoint_every, self._owner.recipe.steps
         if not every or not self._save_interval.due(self._effects.now):
             return False
         return min(every - step % every, last - step) >= step - self._log.state.newest().step
 
     def newest_due(self) -> int:
-        """Step of the newest commit of the recipe, which decides about evaluations."""
+        """The newest checkpoint's step, rounded down to a multiple of ``checkpoint_every``: extra checkpoints do not shift evaluations."""
         newest, every = self._log.state.newest().step, self._owner.recipe.checkpoint_every
         return newest - newest % every if every else newest
 
     def fell_back(self) -> None:
-        """Called when steps are computed again from a base. The more often it is a commit, the more commits are made."""
+        """Records a rollback. The more often rollbacks go to a checkpoint and not to a peer snapshot, the more checkpoints are taken."""
         if not self._log.state.on_pnodes():
             self._save_interval.lost()
 
@@ -152,7 +152,7 @@ class Checkpoints(Snapshots[Checkpoint]):
     # --- placements and owners ------------------------------------------------------------------------------
 
     def begin(self, base_step: int) -> None:
-        """Called when a placement starts from ``base_step``. Snapshots of an older placement are ignored."""
+        """Resets the checkpoint schedule for a placement that starts from ``base_step``. A checkpoint in progress is forgotten."""
         self._current = None
         self._hold = 0
         self._gated, self._warned = base_step, set()
@@ -161,8 +161,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._refusals, self._reported, self._pause_s, self._again_at = 0, set(), 0.0, self._effects.now
 
     def adopt(self, answers: Mapping[PeerId, m.Adopted], snapshot_at: int, opened_step: int) -> None:
-        """Take over the snapshot of a previous owner. ``snapshot_at``: the step that all hosts plan. Up to ``opened_step`` all
-        have acknowledged it. A later one is given up, because that step may not be due for this owner."""
+        """Takes over the checkpoint that a previous owner had begun. ``snapshot_at``: its step, as all hosts plan it. Up to ``opened_step``
+        all have acknowledged it. A later one is given up, because that step may not be due for this owner."""
         newest = self._log.state.newest().step
         self._gated = max(opened_step, newest)
         if newest < snapshot_at <= opened_step:
@@ -258,7 +258,7 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._send_outcome(peer, message.step)
 
     def _send_outcome(self, peer: PeerId, step: int) -> None:
-        """Tell a host what has become of an older snapshot."""
+        """Tells a host whether the checkpoint of ``step`` was committed or abandoned."""
         state = self._log.state
         manifest = next((c.manifest for c in state.commits if c.step == step), None)
         if manifest is None:
@@ -313,7 +313,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._free()
 
     def drop_unused(self) -> None:
-        """Drop old commits that were still in use when newer ones were verified."""
+        """Deletes old checkpoints that were still in use when newer ones were verified."""
         if not self.busy and self._owner.running:
             self.busy, self._busy_since = True, self._effects.now
             self._effects.flows.start(self._commits.drop_old(), self._free)
@@ -325,8 +325,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._owner.advance()
 
     async def collect(self, *, delete: bool) -> tuple[str, ...]:
-        """Runs :meth:`Commits.collect`, and raises :class:`Unavailable` if that is refused. No snapshot starts meanwhile, because it could
-        have the same bytes as an object to be deleted."""
+        """Finds, and with ``delete`` removes, the session's unused store objects. Raises :class:`Unavailable` if that is refused. No
+        checkpoint starts meanwhile, because it could have the same bytes as an object to be deleted."""
         if self._current is not None or self.busy:
             raise Unavailable("a checkpoint is being written, read back or dropped: try again in a moment")
         self.busy, self._busy_since = True, self._effects.now

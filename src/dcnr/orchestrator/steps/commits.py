@@ -31,7 +31,7 @@ class RestorePoint:
 
 
 class Commits:
-    """Reads, writes, verifies and deletes a session's commits. ``init``: the commit of another session with the initial weights.
+    """Reads, writes, verifies and deletes a session's committed checkpoints. ``init``: the checkpoint or release with the initial weights.
     ``active``: whether the session runs and this orchestrator commands it."""
 
     def __init__(
@@ -51,14 +51,14 @@ class Commits:
         self.scales: dict[int, float] = {}
         """Clipping factor of every step, for the manifests; 1.0 is left out."""
         self.initial: CheckpointManifest | None = None
-        """Manifest of the initial weights, if they come from another session."""
+        """Manifest of the session's initial weights, if they come from another session or a release."""
         self.stateful = tuple(v for v, info in network.vnodes.items() if info.parameters)
         self.in_use: Callable[[int], bool] = lambda step: False
-        """Whether the commit of a step is needed although newer ones are verified."""
+        """Callback that tells whether audits or rollbacks still need a step's checkpoint, although newer ones are verified."""
         self.held: list[int] = []
-        """Steps whose commits are being copied, or are served."""
+        """Steps whose checkpoints must not be deleted, because replicas serve them or they are being copied into a release."""
         self.mirrored = 0
-        """The step whose commit is being copied to the mirror."""
+        """Step of the checkpoint that is being copied to the store's mirror, and must not be deleted meanwhile; 0 = none."""
         self._effects = effects
         self._log = log
         self._id = id
@@ -96,12 +96,12 @@ class Commits:
                 self._emit(events.CheckpointDamaged(step=0, reason=f"the manifest of its initial weights: {error}"))
 
     async def load_base(self) -> None:
-        """Reads the manifests like :meth:`load`, and that of a base which is not a commit. If that one is invalid, it stays unknown."""
+        """Reads all checkpoints' manifests, and that of the peer snapshot from which the placement starts, unless that one is invalid."""
         base = self._log.state.base
         if base.manifest is not None and base.manifest not in self.manifests and self._log.state.on_pnodes():
             try:
                 manifest = await self._read(base.manifest)
-                # The others have the states of an older placement's commit, or none if they follow from the seed.
+                # Untrained VNodes have the states of an older placement's checkpoint, or none if they follow from the seed.
                 trained = {v: state for v, state in manifest.states.items() if self._network.uses(v)}
                 versions = {v: base.step for v in self.stateful if self._network.uses(v)}
                 replace(manifest, states=trained).check(base.step, versions)
@@ -125,7 +125,7 @@ class Commits:
         return [RestorePoint(step=base.step, states=self.states(base.manifest)) for base in (Base(), *commits)]
 
     async def load_losses(self) -> None:
-        """Read losses and clipping factors of all steps up to the newest commit or base, from its manifest to the first."""
+        """Reads the losses and clipping factors of all steps up to the newest saved state, by following the chain of manifests back."""
         chain: list[CheckpointManifest] = []
         sha256 = self._log.state.furthest().manifest
         while sha256 is not None:
@@ -141,7 +141,7 @@ class Commits:
             self.scales.update(manifest.scales)
 
     def step_known(self, step: int, loss: float, scale: float) -> None:
-        """Record a step for the next manifest."""
+        """Records a finished step's loss and clipping factor for the next checkpoint's manifest."""
         self.losses[step] = loss
         if scale != 1.0:
             self.scales[step] = scale
@@ -172,13 +172,13 @@ class Commits:
     # --- damaged and wrong commits --------------------------------------------------------------------------
 
     async def check(self, base: Base) -> None:
-        """Read a base back. A damaged one is not used as a base any more."""
+        """Verifies the hashes of a checkpoint's objects in the store, and invalidates the checkpoint if one is damaged."""
         damage = await self._damage(base)
         if damage and self._active() and any(c.step == base.step for c in self._log.state.commits):
             await self._invalidate(base.step, damage)
 
     async def verify(self, base: Base) -> None:
-        """Read a new commit back, then drop the commits before the newest two verified ones."""
+        """Verifies a new checkpoint's objects. Invalidates it if one is damaged, and otherwise deletes the checkpoints that it supersedes."""
         if damage := await self._damage(base):
             await self._invalidate(base.step, damage)
         else:
@@ -186,7 +186,7 @@ class Commits:
             await self.drop_old()
 
     async def _damage(self, base: Base) -> str:
-        """The first damaged object of a base, with the reason; '' = there is none."""
+        """Key of a checkpoint's first damaged object in the store, with the reason; '' = there is none."""
         assert base.manifest is not None
         states = self.manifests[base.manifest].states.values()
         damaged = await self._effects.damaged(tuple(dict.fromkeys(object_key(self._id, s.sha256) for s in states)))
@@ -203,7 +203,7 @@ class Commits:
         await self._log.written(Kind.INVALIDATE, lambda index: body)
 
     async def _invalidate(self, step: int, reason: str) -> None:
-        """Mark a commit as damaged, so that it is never used as a base again."""
+        """Marks a checkpoint as damaged, so that no placement starts from it again."""
         if self._log.state.owner != self._effects.author:
             # Only the session's owner may log this; others just do not use the commit.
             self._log.state = replace(
@@ -217,12 +217,12 @@ class Commits:
     # --- deleting -------------------------------------------------------------------------------------------
 
     async def drop_old(self) -> None:
-        """Drop the commits before the newest two verified ones, up to the first that is in use."""
+        """Deletes the checkpoints before the newest ``commits_kept`` verified ones, up to the first that audits or rollbacks need."""
         while (oldest := self._unneeded()) is not None:
             await self._drop(oldest)
 
     def _unneeded(self) -> Base | None:
-        """The oldest commit that nobody holds, if it may be dropped."""
+        """The oldest checkpoint that is not being served or copied, if it may be deleted; else ``None``."""
         commits, kept = self._log.state.commits, self._effects.limits.commits_kept
         verified = [c.step for c in commits if c.step in self._verified]
         oldest = next((commit for commit in commits if commit.step not in (*self.held, self.mirrored)), None)
@@ -248,7 +248,7 @@ class Commits:
             self._effects.out.append(StoreDelete(keys=delete))
 
     def _named(self) -> set[str]:
-        """Objects that are used by a valid commit, the base or the initial weights."""
+        """Store keys of the states in use: by a valid checkpoint, as the placement's starting state, or as the initial weights."""
         state = self._log.state
         named = [self.manifests.get(c.manifest) for c in (*state.commits, state.base) if c.manifest is not None]
         return {object_key(self._id, s.sha256) for each in (*named, self.initial) if each for s in each.states.values()}

@@ -46,13 +46,13 @@ class Hosting:
         self.unticketed: set[PeerId] = set()
         """Hosts that have not accepted their tickets."""
         self.unwithdrawn: set[PeerId] = set()
-        """Former hosts that have not released the session."""
+        """Former hosts that have yet to confirm that they have dropped the session's VNodes."""
         self.released = False
         """Whether the session waits for a placement and has released its hosts."""
         self.replaced: set[PeerId] = set()
         """Hosts of the current placement whose twins have taken their places, and former twins."""
         self.unloaded: set[PeerId] = set()
-        """Hosts that have not loaded the states of the base."""
+        """Hosts that have yet to report that they have loaded the states from which the placement starts."""
         self._effects = effects
         self._log = log
         self._id = id
@@ -61,10 +61,10 @@ class Hosting:
         self._peer_snapshots = peer_snapshots
         self._session = session
         self._holders: Mapping[VNodeId, m.Neighbour] = {}
-        """Per VNode, the PNode from which its host fetches a base state that is not in the store."""
+        """Per VNode, the PNode from which its host fetches its starting state, if that is in a peer snapshot and not in the store."""
         self._holding: set[PeerId] = set()
         self._with_snapshots: set[PeerId] = set()
-        """PNodes that have hosted something since this start. They delete its data when the session is finished."""
+        """PNodes that may have snapshots of the session on disk, since this orchestrator's start. They delete them when it finishes."""
 
     @property
     def ready(self) -> bool:
@@ -104,7 +104,7 @@ class Hosting:
             self.withdraw(peer)
 
     def adopt(self, late: Iterable[PeerId]) -> None:
-        """Notes the hosts ``late`` that got no tickets from the previous owner, for :meth:`send_tickets`."""
+        """After a takeover, notes the hosts (``late``) that got no tickets from the previous owner, so that this one sends them."""
         self.unticketed, self._holders = set(late), self._peer_snapshots.holders()
 
     def send_tickets(self) -> None:
@@ -153,7 +153,7 @@ class Hosting:
     # --- answers --------------------------------------------------------------------------------------------
 
     def withdrawn(self, peer: PeerId, message: m.Withdrawn) -> bool:
-        """Handles a ``Withdrawn``. Returns whether it is current, and not from before the PNode's newest tickets."""
+        """Handles a PNode's confirmation that it has dropped the session. Returns ``False`` if it is from before its newest tickets."""
         state = self._log.state
         if message.epoch != state.epoch or message.before < state.instance:
             return False
@@ -183,7 +183,7 @@ class Hosting:
         self.unwithdrawn = set()
 
     def end(self, *, finished: bool) -> None:
-        """Release every host. Those of a finished session delete its data."""
+        """Withdraws the ended session from its hosts. If it has finished, all connected PNodes also delete its data."""
         self._with_snapshots |= self._peer_snapshots.replica_holders
         if not finished:
             self._peer_snapshots.release_keepers()

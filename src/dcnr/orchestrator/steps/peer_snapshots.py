@@ -38,7 +38,7 @@ class PeerSnapshot(PendingSnapshot):
 
 
 class PeerSnapshots(Snapshots[PeerSnapshot]):
-    """Schedules and takes a session's peer snapshots, and offers the newest complete one as the base of a rollback or move."""
+    """Schedules and takes a session's peer snapshots, and offers the newest complete one as the starting state of a rollback or move."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.stop_s = effects.limits.move_patience_s
         """How long the session may stand still for the snapshot that a move needs."""
         self._deadline_pending = False
-        """Whether the timer for ``stop_s`` is still to be started, when the snapshot's step is done."""
+        """Whether the timeout for a move's snapshot (``stop_s``) is still to be started, when the snapshot's step is done."""
         limits = effects.limits
         self._save_interval = SaveInterval(
             effects.now,
@@ -82,18 +82,18 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.on_kept: Callable[[RestorePoint], None] = lambda kept: None
         """Called with every complete peer snapshot and every commit."""
         self.needed: Callable[[PeerId], Collection[Sha256]] = lambda peer: ()
-        """Returns the states that a PNode has to keep besides those of the newest peer snapshot."""
+        """Callback with the hashes of the states that a PNode must keep for audits and rollbacks, besides the newest peer snapshot's."""
         self.urgent: Callable[[int], bool] = lambda step: False
-        """Whether the state after a step is needed earlier than for recovery."""
+        """Callback that tells whether audits need a peer snapshot after a step, earlier than recovery alone would."""
         self._avoid_until: dict[PeerId, Instant] = {}
         """PNodes that failed to keep a state, and until when they are not asked again."""
         self.token = effects.token(f"marks/{id}")
-        """The token for reading states from keepers."""
+        """Access token with which PNodes store and read this session's peer snapshots at each other."""
 
     # --- the peer snapshot as a base ------------------------------------------------------------------------
 
     def base(self) -> RestorePoint | None:
-        """The newest complete peer snapshot, if it is newer than the newest commit and each of its states has a keeper."""
+        """The newest complete peer snapshot, if it is newer than the newest checkpoint and each of its states is on a connected PNode."""
         snapshot = self.newest
         if snapshot is None or snapshot.step <= self._log.state.newest().step:
             return None
@@ -109,14 +109,14 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._commits.in_use = uses
 
     def gone(self) -> bool:
-        """Whether a state of the newest peer snapshot is lost: none of its keepers is connected or may reconnect."""
+        """Whether there is no peer snapshot to recover from: none exists, or all PNodes that held one of its states are lost."""
         snapshot, lost = self.newest, self._effects.nodes.is_lost
         return snapshot is None or any(
             all(lost(k.peer, k.incarnation) for k in keepers) for keepers in snapshot.keepers.values()
         )
 
     async def choose_base(self) -> Base:
-        """The newest step whose states are all available: the newest commit, or a peer snapshot, whose manifest is then stored."""
+        """Chooses the state from which a new placement starts: the newest checkpoint, or a newer peer snapshot, whose manifest is stored."""
         while (snapshot := self.base()) is not None:
             previous = self._log.state.newest()
             states = {v: state for v, state in self._states(snapshot).items() if state is not None}
@@ -129,7 +129,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return self._log.state.newest()
 
     def _keepers(self, snapshot: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
-        """The connected keepers of a VNode's state, with their current addresses."""
+        """The connected PNodes that hold a VNode's state in a peer snapshot, with their current addresses."""
         return [self._effects.nodes.neighbour(k.peer) for k in snapshot.keepers[vnode] if self._is_here(k)]
 
     def _is_here(self, keeper: m.Neighbour) -> bool:
@@ -143,7 +143,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         }
 
     def holders(self) -> dict[VNodeId, m.Neighbour]:
-        """Chooses the keepers from which hosts read the base, if that is a peer snapshot, and sends them the token. Tickets must follow."""
+        """For a start from a peer snapshot, chooses the PNode to read each state from, and sends it the token. Tickets must follow."""
         snapshot, state = self.newest, self._log.state
         if snapshot is None or snapshot.step != state.base.step or not state.on_pnodes():
             return {}
@@ -161,14 +161,14 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return holders
 
     def drop_keeper(self, vnode: VNodeId, keeper: m.Neighbour) -> None:
-        """A state could not be read from ``keeper``: use another keeper, if there is one."""
+        """Stops using a PNode as the source of a VNode's state in the newest peer snapshot, because reading it there has failed."""
         self._effects.nodes.doubt(keeper.peer)
         snapshot = self.newest
         if snapshot is not None and vnode in snapshot.keepers:
             snapshot.keepers[vnode] = tuple(k for k in snapshot.keepers[vnode] if k.peer != keeper.peer)
 
     def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
-        """The keepers to log with a placement whose base is the newest peer snapshot; empty for another base."""
+        """The PNodes that hold each VNode's state, to log with a placement that starts from the newest peer snapshot; otherwise empty."""
         snapshot = self.newest
         if snapshot is None or base.manifest is None or base.step != snapshot.step or base == self._log.state.newest():
             return {}
@@ -178,7 +178,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         }
 
     def recall(self) -> None:
-        """Restores a previous owner's peer snapshot from the logged keepers, if it is the base and nothing newer exists."""
+        """After a takeover, recovers from the log which PNodes hold the peer snapshot that the placement began with, if nothing is newer."""
         state = self._log.state
         if state.since not in PLACING:
             return
@@ -216,7 +216,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._save_interval.saved(self._effects.now, 0.0)
 
     def end(self) -> None:
-        """Called when another orchestrator owns the session."""
+        """Forgets all peer snapshots, because another orchestrator owns the session."""
         self._current = self.newest = None
         self.release()
 
@@ -227,7 +227,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.heir, self.stop_s = None, self._effects.limits.move_patience_s
 
     def release_keepers(self) -> None:
-        """Called when the session has ended: release all keepers."""
+        """Tells the PNodes that hold peer snapshots for others to delete them, because the session has ended."""
         for peer in sorted(self.replica_holders):
             self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.state.epoch, step=0))
 
@@ -262,7 +262,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return not taken
 
     def _hold_at(self, step: int) -> None:
-        """Open nothing beyond ``step`` until the move, for a limited time."""
+        """Pauses training after ``step`` for a limited time, so that VNodes can move from its snapshot without recomputing steps."""
         self._hold = step
         # A data-parallel step can take longer than a session may stop.
         self._deadline_pending = self._owner.strategy.long_steps

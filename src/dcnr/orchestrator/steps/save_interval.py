@@ -44,7 +44,7 @@ class SaveInterval:
         self._urgent_at = Instant(now + max(self._urgent_factor * cost_s, self._least_s)) if cost_s else self._next_at
 
     def put_off(self, until: Instant, urgent_until: Instant | None = None) -> None:
-        """Postpones the next save after a failed one."""
+        """Postpones the next checkpoint or peer snapshot after a failed one."""
         self._next_at = until
         self._urgent_at = until if urgent_until is None else urgent_until
 

@@ -52,7 +52,7 @@ class SnapshotOwner(Protocol):
     def evaluations(self) -> EvaluationSchedule: ...
 
     def place_if_needed(self) -> None:
-        """Replace hosts that were lost, and finish a move that waited, while a commit was being written."""
+        """Places the session again if that had to wait for a checkpoint or peer snapshot: after the loss of a host, or for a move."""
 
     def finish_if_done(self) -> None: ...
 
@@ -85,7 +85,7 @@ class Snapshots(ABC, Generic[S]):
         vnodes: Collection[VNodeId],
     ) -> None:
         self.wanted = False
-        """Whether a snapshot after the next step is requested, beyond which no step is opened."""
+        """Whether a move or a suspension has asked for a snapshot after the next step, with training paused after that step."""
         self._effects = effects
         self._log = log
         self._id = id
@@ -94,7 +94,7 @@ class Snapshots(ABC, Generic[S]):
         self._vnodes = vnodes
         self._current: S | None = None
         self._hold = 0
-        """Step beyond which nothing is opened; 0 = no limit."""
+        """Step after which training pauses, because a move or a suspension needs its snapshot; 0 = none."""
 
     @property
     def step_in_flight(self) -> int:
@@ -104,7 +104,7 @@ class Snapshots(ABC, Generic[S]):
     # --- opening steps --------------------------------------------------------------------------------------
 
     def gate(self, step: int) -> bool:
-        """Called before a step is opened: whether it may be. If its state is to be stored, every host must know that first."""
+        """Whether the owner may start ``step`` now. If a snapshot is to follow the step, every host must have acknowledged that first."""
         if self._current is not None and self._current.step == step:
             return not self._current.waiting
         if self._hold and self._is_taken(self._hold):
@@ -114,14 +114,14 @@ class Snapshots(ABC, Generic[S]):
 
     @abstractmethod
     def _gate(self, step: int) -> bool:
-        """Implements :meth:`gate` for a step that has no snapshot yet, and may begin one."""
+        """Begins a snapshot for a step that has none yet, if one is due. Returns whether the owner may start the step now."""
 
     def _is_taken(self, step: int) -> bool:
         """Whether a step's snapshot is in progress or committed."""
         return step in (self.step_in_flight, self._log.state.newest().step)
 
     def held(self) -> bool:
-        """Whether the state requested by :attr:`wanted` is complete, and nothing beyond it was opened."""
+        """Whether the snapshot that a move or a suspension has asked for is complete, with training paused after its step."""
         return self.wanted and self._hold > 0 and self._is_complete(self._hold)
 
     def _is_complete(self, step: int) -> bool:
@@ -151,7 +151,7 @@ class Snapshots(ABC, Generic[S]):
             self._request(peer, self._current)
 
     def answered(self, peer: PeerId, answer: m.SnapshotAnswer) -> bool:
-        """Handle a host's answer. Returns whether it is about the snapshot in progress."""
+        """Handles a host's acceptance or refusal of a snapshot request. Returns whether it is about the snapshot in progress."""
         current = self._current
         if current is None or current.step != answer.step or answer.epoch != self._log.state.epoch:
             return False
@@ -195,7 +195,7 @@ class Snapshots(ABC, Generic[S]):
         self.step_done()
 
     def step_done(self) -> None:
-        """Steps or uploads have finished: check whether the snapshot is complete."""
+        """Completes the snapshot in progress if its step is done and all states are uploaded. Called after each step and upload."""
         current, steps = self._current, self._owner.steps
         if current is None or steps is None or steps.done_step < current.step or not self._owner.running:
             return

@@ -1,4 +1,4 @@
-"""The steps of a session: tracks open microbatches and reports, and decides when a step closes and when it is done."""
+"""Tracks a session's microbatches in flight and its hosts' reports, and decides when a step's clipping factor is known and it is done."""
 
 from __future__ import annotations
 
@@ -72,13 +72,13 @@ class StepMachine:
         """The trained VNodes in the order of ``nodes``, which is the order of the clipping sum."""
         self.base_step = self.done_step = base_step
         self.times: dict[int, SegmentTime] = {}
-        """Measured seconds by segment, for display."""
+        """Mean forward and backward time per microbatch that hosts have measured, by segment, for display."""
         self._segments = {s.index: PeerId(s.host) for s in segments}
         self._mirrored = {index for index, host in self._segments.items() if host in twins}
         """Segments that a twin computes, too."""
         self._done_before = done_before(segments)
         self._late: set[tuple[int, int, int]] = set()
-        """(segment, step, microbatch) that are done, but were not reported yet."""
+        """(segment, step, microbatch) inferred to be done from upstream. The host's own report is still to come, and adds only the timing."""
         self._is_confirmed = is_confirmed
         self._audited = audited
         self._costs = {c.node_id: (i, c.weight) for i, c in enumerate(network.definition.costs)}
@@ -112,7 +112,7 @@ class StepMachine:
         return len(self._open) < self.window and self._next[0] <= self.recipe.steps
 
     def open(self) -> tuple[int, int]:
-        """Open the next microbatch of the plan."""
+        """Marks the next microbatch as in flight at all segments, and returns its (step, microbatch)."""
         step, microbatch = key = self._next
         self._open[key] = {*self._segments, *(-1 - index for index in self._mirrored)}
         last = microbatch + 1 == self.recipe.microbatches
@@ -134,7 +134,7 @@ class StepMachine:
         self._steps = {number: known for number, known in self._steps.items() if number > step}
 
     def reopen(self, last: tuple[int, int] | None) -> None:
-        """Count everything up to ``last`` as opened, by a previous owner."""
+        """After a takeover, marks the microbatches up to ``last`` as in flight, because the previous owner has started them."""
         while last is not None and self._next <= last:
             self.open()
 
@@ -244,13 +244,13 @@ class StepMachine:
             known.squares_of.update({(name, microbatch): v for name, v in values if name in self._elements})
 
     def scaled(self, step: int, scale: float) -> None:
-        """Records a step's clipping factor that was computed elsewhere."""
+        """Records the clipping factor of a data-parallel step, which the updater has computed."""
         known = self._known(step)
         if known is not None:
             known.scale = scale
 
     def loss_so_far(self, step: int) -> float | None:
-        """The loss of a step that is not done. ``None`` = that of a microbatch is missing."""
+        """The loss of a step in progress, from the hosts' reports. ``None`` = the loss of a microbatch is still missing."""
         known = self._known(step)
         complete = known is not None and len(known.losses) == len(self._weights) * self.recipe.microbatches
         return self._total(known) if known is not None and complete else None
@@ -282,7 +282,7 @@ class StepMachine:
         return dict(self._steps[step].squares)
 
     def closed(self) -> list[tuple[int, float]]:
-        """(step, clipping factor) of the closed steps that are not done. They are sent again to a host that comes back."""
+        """(step, clipping factor) of the unfinished steps whose factor is known, which the owner resends to a host that reconnects."""
         return [(t, s.scale) for t, s in sorted(self._steps.items()) if s.scale is not None]
 
     def not_finite(self, step: int) -> VNodeId | None:

@@ -18,47 +18,47 @@ from dcnr.trust.verdict import AuditorOutcome
 
 @dataclass(slots=True, kw_only=True)
 class Interval:
-    """The unit of auditing: the steps from ``first`` up to the restore point ``kept``, tracked until they are settled."""
+    """The unit of auditing: the steps from ``first`` up to the next saved state (``kept``), tracked until their audits are over."""
 
     first: int
     base: RestorePoint
     """The state with which auditors begin, and to which the session returns if a result is wrong."""
     kept: RestorePoint
-    """The restore point after the interval's last step."""
+    """The saved state (peer snapshot or checkpoint) after the last step of this audit interval."""
     until: Instant
-    """Deadline for the interval's receipts. Hosts that miss it count as withholding them."""
+    """Deadline for the hosts' receipts for the steps to be audited. Hosts that miss it count as withholding them."""
     state: SessionState
     hosts: Mapping[PeerId, m.Neighbour]
     step_s: float
-    """Mean duration of a step."""
+    """Mean duration of the session's steps, from which the timeout for auditors follows."""
     filled_from: int = 0
-    """Oldest step whose received tensors the hosts still kept when the interval began."""
+    """Step after which the hosts were still retaining their received tensors for audits when this interval began."""
     obstacle: str = ""
-    """Why the interval cannot be audited; '' = it can."""
+    """Why these steps cannot be audited: hosts lack space to retain their inputs (a key of ``OBSTACLES``); '' = they can."""
     waited_s: float = 0.0
-    """How long the interval's audits have waited for free auditors."""
+    """How long the audits of these steps have waited for free auditors so far."""
     receipts: dict[PeerId, dict[int, m.Signed]]
     """Receipts of the placement's hosts, by host and step."""
     checked: dict[PeerId, Sha256] = field(default_factory=dict)
-    """Hash of the last checked receipt of each host."""
+    """Hash of each host's last verified receipt, which its next one must name as its predecessor."""
     before: Mapping[PeerId, m.Signed] = field(default_factory=dict)
-    """The hosts' receipts of the step before the interval, if that belongs to the same placement."""
+    """The hosts' receipts of the step before the audited ones, as evidence of their starting states; only within one placement."""
     withdrawn: bool = False
-    """Whether a rollback repeats the interval's steps, because a PNode was lost."""
+    """Whether a rollback has discarded these steps, as after the loss of a PNode, so that no new audit of them starts."""
     wrong: WrongResult | None = None
     answers: list[m.Signed] = field(default_factory=list)
-    """The last receipts that the auditors have signed."""
+    """The last receipt of each auditor of these steps, to be stored beside the lottery draw that led to the audit."""
     evidence: dict[PeerId, Sha256] = field(default_factory=dict)
     """Id of the stored evidence, for each PNode whose result was wrong."""
     results: dict[PeerId, tuple[str, tuple[PeerId, ...]]] = field(default_factory=dict)
-    """Audit result and auditors, by host. Hosts that were not drawn are missing."""
+    """Audit result and auditors, by host. Hosts that the lottery did not select for an audit are missing."""
     not_shown: set[PeerId] = field(default_factory=set)
-    """Hosts that could not produce the inputs for an audit of the interval."""
+    """Hosts that could not give auditors their inputs for these steps, and so earn no credit for them in the ledger."""
     obstacles: dict[PeerId, str] = field(default_factory=dict)
-    """Why hosts that were drawn could not be audited."""
+    """For each host that was selected for an audit but could not be audited, the reason (a key of ``OBSTACLES``)."""
     reporter: PeerId | None = None
-    """The host that has reported non-finite numbers in the last step. Before that counts, others recompute the interval. ``None`` = the
-    interval ends with a restore point."""
+    """The host that has reported non-finite numbers in the last of these steps, which auditors recompute before it is believed. ``None`` =
+    an ordinary audit interval, which ends with a saved state."""
     confirmed: Callable[[bool], None] = lambda agreed: None
     """Callback with whether all auditors have reproduced the non-finite numbers. It is not called if somebody's result is wrong."""
 
@@ -102,6 +102,6 @@ class Audit:
     draws: Sequence[Draw]
     outcomes: list[AuditorOutcome] = field(default_factory=list)
     across: Mapping[Way, TensorReceiver] | None = None
-    """The receivers of what the host has sent, if no PNode of its numeric class can audit it."""
+    """For an audit by another numeric class, because none of the host's is available: who received each tensor that the host sent."""
     obstacle: str = ""
     """Why the audit has no result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""

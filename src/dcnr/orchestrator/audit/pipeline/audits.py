@@ -54,12 +54,12 @@ class Audits:
 
     @property
     def busy(self) -> bool:
-        """Whether any interval is not yet settled."""
+        """Whether audits of some of the session's steps are still queued or running."""
         return bool(self._intervals.unsettled())
 
     def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
-        """Called when a placement starts from ``start``. After a takeover, it is unknown what the previous owner has settled:
-        ``taken_over`` are then the restore points from which steps can be recomputed."""
+        """Restarts auditing for a placement that starts from ``start``. After a takeover, it is unknown what the previous owner has
+        audited: ``taken_over`` are then the saved states from which steps can be recomputed."""
         self._intervals.kept(start)  # The steps before it count, although their placement has ended.
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
@@ -101,7 +101,7 @@ class Audits:
             self._audit_next()
 
     def contradicts(self, peer: PeerId, message: m.Stored) -> bool:
-        """Whether a host has stored another state than the one that it had computed. Nobody may start from that."""
+        """Whether a host has uploaded another state than its receipt names. If so, it is excluded and the session rolls back."""
         receipt = self._intervals.contradicted(peer, message)
         if receipt is None:
             return False
@@ -159,7 +159,7 @@ class Audits:
             self._effects.flows.start(self._audit(*due))
 
     async def _audit(self, interval: Interval, signed: IntervalReceipts) -> None:
-        """Audit the hosts that are drawn, one after another, so that a few PNodes can audit each other."""
+        """Audits the hosts that the lottery selects for a range of steps, one after another, so that a few PNodes can audit each other."""
         for peer in sorted(interval.hosts):
             self._context.peer_snapshots.admit(peer)
         accounts = self._accounts(interval, signed)
@@ -206,7 +206,7 @@ class Audits:
         accounts: Mapping[PeerId, tuple[Account, ...]],
         draws: Sequence[Draw],
     ) -> list[Audit]:
-        """The audits of the hosts that were drawn, to be run from the end of the list."""
+        """Returns the audits of the hosts that the lottery has selected, to be run from the end of the list."""
         audits, reporter = [], interval.reporter
         if reporter is not None:
             self._compare_with_report(interval, accounts, reporter)
@@ -274,11 +274,11 @@ class Audits:
             self._findings.unproven.setdefault(peer, interval.first)
 
     def _wrong(self, interval: Interval, fault: WrongResult) -> None:
-        """Notes an interval's first wrong result. It is acted on when the interval is settled, so that the other audits finish."""
+        """Notes the first wrong result in a range of audited steps. The rollback waits until the other hosts' audits have finished."""
         interval.wrong = interval.wrong or fault
 
     def _settle(self, interval: Interval, signed: IntervalReceipts) -> None:
-        """Settles an audited interval: records the work in the ledger, acts on a wrong result, and starts the next interval."""
+        """Concludes the audits of a step range: records the work in the ledger, rolls back after a wrong result, and starts the next."""
         intervals, confirms = self._intervals, interval.reporter is not None
         intervals.current = None
         self._auditors.draws.over(signed, interval.answers)
@@ -296,7 +296,7 @@ class Audits:
         self._audit_next()
 
     def _works(self, interval: Interval, signed: IntervalReceipts) -> list[SettledWork]:
-        """The ledger items of an interval: one for each host, and for each twin that agreed with it."""
+        """The ledger items for a range of steps: one for each host, and for each twin that agreed with it."""
         twins = {
             peer: auditors[0]
             for peer, (_, auditors) in interval.results.items()

@@ -47,12 +47,12 @@ class Disagreements:
         self._wake: Callable[[None], None] = _nothing
 
     def end(self) -> None:
-        """Abandons the pending decision, because the placement has ended."""
+        """Stops resolving a disagreement between a host and its twin, because their placement has ended."""
         self._placement += 1
         self.wake_up()
 
     def wake_up(self) -> None:
-        """Wakes the pending decision, because a receipt has arrived or the deadline for receipts has passed."""
+        """Resumes resolving a host's disagreement with its twin, because a receipt has arrived or the deadline for receipts has passed."""
         wake, self._wake = self._wake, _nothing
         wake(None)
 
@@ -72,7 +72,7 @@ class Disagreements:
         return RETURNS
 
     async def _decide(self, host: PeerId, twin: PeerId, step: int, *, is_last: bool) -> PeerId | None:
-        """One attempt of :meth:`decide`; ``None`` = receipts are missing. With ``is_last``, missing receipts count as withheld."""
+        """One attempt to tell whether a host or its twin is wrong; ``None`` = receipts are missing, which ``is_last`` counts as withheld."""
         interval = self._intervals.up_to(step)
         ours = self._signed(interval, host, host)
         if not isinstance(ours, AuditorOutcome):
@@ -125,7 +125,7 @@ class Disagreements:
         segments = self._context.segments(state)
         different = {way for way, hashes in pair[host].received.items() if pair[twin].received[way] != hashes}
         senders = [peer for peer in sorted({*state.spots().values()}) if different & ways(peer, segments)[1]]
-        # The others cannot be blamed: see :meth:`Findings.blame`.
+        # Senders without a twin cannot be blamed: see :meth:`AuditFindings.blame`.
         paired = {peer: state.twins[peer].peer for peer in senders if peer in state.twins}
         for sender, its_twin in paired.items():
             needed = [peer for peer in (sender, its_twin) if peer not in self._findings.excluded]

@@ -21,14 +21,14 @@ from dcnr.trust.receipts import Account, ways
 from dcnr.trust.verdict import BEHIND, TRAFFIC
 
 WAITING_MOST = 2
-"""Number of intervals that may wait for their audits. If auditors cannot keep up, the last one grows, up to what hosts can keep of an
-interval. Further ones are not audited if the hosts have no space for them."""
+"""Number of intervals (step ranges) that may wait for their audits. If auditors cannot keep up, the last one grows, up to what hosts can
+retain for one. Further ones are not audited if the hosts have no space for them."""
 KEPT_INTERVALS = WAITING_MOST + 2
-"""Number of intervals whose received tensors a host keeps: the waiting ones, the one being audited, and the current one."""
+"""Number of step ranges whose received tensors a host retains for audits: the queued ones, the audited one, and the one in training."""
 
 
 class Intervals:
-    """The queue of a session's unsettled intervals, with their receipts. ``added`` is called when the next may be complete."""
+    """The queue of a session's step ranges that await audits, with their receipts. ``added`` is called when the next may be ready."""
 
     def __init__(self, context: AuditContext, checks: ReceiptChecks, added: Callable[[], None]) -> None:
         self._context = context
@@ -38,7 +38,7 @@ class Intervals:
         self._checks = checks
         self._added = added
         self._commits: Sequence[RestorePoint] = ()
-        """Restore points from before a takeover."""
+        """Saved states from before this owner took over, from which audits may start; empty without a takeover."""
         self._placed = context.log.state
         """Session state with the placement whose hosts sign receipts."""
         self.first_hosts: frozenset[PeerId] = frozenset()
@@ -49,26 +49,26 @@ class Intervals:
         self._step_bytes = 0
         """Largest number of bytes that a host receives from others in a step."""
         self._filled_from: int | None = None
-        """Oldest step whose received tensors the hosts kept when the newest interval began; ``None`` = that was under another owner."""
+        """Step after which hosts were retaining tensors for audits when the newest interval began; ``None`` = under another owner."""
         self.base: RestorePoint | None = None
-        """The newest restore point, at which the next interval begins; ``None`` = nothing is audited."""
+        """The newest saved state, at which the next range of audited steps begins; ``None`` = none since a takeover, or the end."""
         self._receipts: dict[PeerId, dict[int, m.Signed]] = {}
         self._checked: dict[PeerId, Sha256] = {}
-        """Hash of the last checked receipt of each host."""
+        """Hash of each host's last verified receipt, which its next one must name as its predecessor."""
         self._stored: dict[tuple[PeerId, int], dict[VNodeId, m.Stored]] = {}
-        """States that were stored before the receipt for their step arrived, by (host, step)."""
+        """Hosts' reports of uploaded states, by (host, step), held until the step's receipt arrives and they can be compared with it."""
         self._states: tuple[PeerId, int, Mapping[VNodeId, Sha256]] = PeerId(""), 0, {}
         """Cache of the last parsed receipt: host, step, and the hashes of its states after the step."""
         self.suspected: set[PeerId] = set()
-        """PNodes that have come under suspicion since the newest restore point."""
+        """Senders and reporters of anomalous tensors since the newest saved state. Further reports about them are ignored."""
         self._waiting: deque[Interval] = deque()
         self.current: Interval | None = None
-        """The interval that is being stored or audited."""
+        """The range of steps whose audits are running now, or whose receipts are being stored for them."""
         self.ended = False
         """Whether the session has ended, or another orchestrator owns it."""
 
     def begin(self, start: RestorePoint, taken_over: Sequence[RestorePoint]) -> None:
-        """Starts over for a placement that begins at ``start``. ``taken_over``: the known restore points, after a takeover."""
+        """Resets receipts and audit queue for a placement that begins at ``start``. ``taken_over``: a previous owner's saved states."""
         self.ended = False
         self._start, self.base, self._receipts, self._checked = start, None if taken_over else start, {}, {}
         self._commits, self._placed, self._began_at = taken_over, self._log.state, self._effects.awake
@@ -90,11 +90,11 @@ class Intervals:
     # --- restore points -------------------------------------------------------------------------------------
 
     def unsettled(self) -> tuple[Interval, ...]:
-        """The intervals that are being audited or wait for it, oldest first."""
+        """The step ranges whose audits are running or queued, oldest first."""
         return (*(() if self.current is None else (self.current,)), *self._waiting)
 
     def bases(self) -> list[RestorePoint]:
-        """The restore points from which auditors may have to start."""
+        """The saved states from which auditors may still have to recompute steps."""
         newest = (self.base,) if self.base is not None and self._context.wanted else ()
         return [*(interval.base for interval in self.unsettled()), *newest]
 
@@ -108,7 +108,7 @@ class Intervals:
         }
 
     def kept(self, kept: RestorePoint) -> None:
-        """Ends the current interval at a new restore point: a complete peer snapshot or a commit."""
+        """Queues the steps since the previous saved state for audits, when a peer snapshot or a checkpoint (``kept``) is complete."""
         if self._log.state.instance == self._placed.instance:
             self._placed = self._log.state  # A twin may have taken the place of a host.
         if self._placed.data_parallel:
@@ -149,7 +149,7 @@ class Intervals:
         )
 
     def add_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
-        """Queues the steps from the newest restore point to one with non-finite numbers as an interval. ``False`` = nobody can audit it."""
+        """Queues an audit of the steps from the newest saved state up to one with non-finite numbers. ``False`` = nobody can audit them."""
         spots = {spot.peer: spot for spot in self._log.state.placement.values()}
         if not self._context.wanted or self.base is None or any(peer not in self._effects.nodes for peer in spots):
             return False
@@ -172,7 +172,7 @@ class Intervals:
         return {peer: replace(neighbour(peer), incarnation=spot.incarnation) for peer, spot in sorted(spots.items())}
 
     def up_to(self, step: int) -> Interval:
-        """An ad hoc interval from the last restore point to ``step``. After a takeover it is only that step: receipts may be missing."""
+        """The steps from the last saved state to ``step``, for an ad hoc audit. After a takeover only that step: receipts may be missing."""
         # The state of the step itself may be kept already, when what its host has signed of it arrives.
         older = [base for base in self.bases() if base.step < step]
         base = older[-1] if older else self.base or self._start
@@ -189,7 +189,7 @@ class Intervals:
         )
 
     def next(self) -> tuple[Interval, IntervalReceipts] | None:
-        """Dequeues the next interval with its receipts, if every host has signed it or the deadline has passed."""
+        """Dequeues the next step range to audit with its receipts, if every host has signed all of it or the deadline has passed."""
         if self.current is not None or not self._waiting:
             return None
         interval = self._waiting[0]
@@ -212,7 +212,7 @@ class Intervals:
             self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.state.epoch, step=step))
 
     def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:
-        """The oldest restore point since which all hosts have repeated their receipts, after a takeover."""
+        """After a takeover, the oldest saved state from which audits can resume, because all hosts have resent their receipts since."""
         for base in self._commits:
             steps = range(base.step + 1, until + 1)
             if steps and all(step in self._receipts.get(peer, ()) for peer in hosts for step in steps):
@@ -228,22 +228,22 @@ class Intervals:
     # --- space for what hosts have received -----------------------------------------------------------------
 
     def _unsettled_from(self, base: RestorePoint) -> int:
-        """Oldest step whose received tensors the hosts still keep. ``base``: the base of the newest interval."""
+        """Step after which the hosts still retain their received tensors for audits. ``base``: the state before the newest interval."""
         return next((interval.base.step for interval in self.unsettled()), base.step)
 
     def _obstacle(self, interval: Interval, until: int) -> str:
-        """Why an interval that ends at ``until`` cannot be audited, for lack of space for received tensors; '' = it can."""
+        """Why a step range that ends at ``until`` cannot be audited, for lack of space for the hosts' received tensors; '' = it can."""
         if self._step_bytes * (until - interval.base.step) > self._kept_bytes:
             return TRAFFIC
         return BEHIND if self._step_bytes * (until - interval.filled_from) > KEPT_INTERVALS * self._kept_bytes else ""
 
     @property
     def _kept_bytes(self) -> int:
-        """Bytes of received tensors that a host may keep per interval."""
+        """Bytes of received tensors that a host may retain for the audit of one range of steps."""
         return self._effects.limits.retained_bytes // KEPT_INTERVALS
 
     def is_full(self, step: int) -> bool:
-        """Whether the state after this step has to be kept, because the interval would become too long for an audit otherwise."""
+        """Whether a snapshot is due after this step, because hosts could not retain the inputs of more steps for one audit."""
         if self.base is None or self._step_bytes > self._kept_bytes:
             return False
         after = max(self.base.step, self._peer_snapshots.committing_step)
@@ -308,7 +308,7 @@ class Intervals:
         )
 
     def stored_before(self, peer: PeerId, step: int) -> Iterable[m.Stored]:
-        """States that a host had stored before its receipt for the step arrived."""
+        """Removes and returns a host's reports of uploaded states that had arrived before its receipt for the step."""
         return self._stored.pop((peer, step), {}).values()
 
     def contradicted(self, peer: PeerId, message: m.Stored) -> m.Signed | None:

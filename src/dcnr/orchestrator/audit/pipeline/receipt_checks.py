@@ -21,7 +21,7 @@ class ReceiptChecks:
         self._network = context.network
         self._record = context.record
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
-        """Clipping factor and squared gradient norms of each step, except those that a previous owner has closed."""
+        """Clipping factor and squared gradient norms of each step that this owner has clipped, to compare receipts with."""
         self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
         """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.Account`."""
 
@@ -34,7 +34,7 @@ class ReceiptChecks:
         self._losses[step] = {cost: tuple(loss.hex() for loss in values) for cost, values in losses.items()}
 
     def forget(self, until: int = 0, after: float = inf) -> None:
-        """Drops what is recorded of the steps up to ``until``, which are settled, and after ``after``, which are rolled back."""
+        """Drops the reported losses and norms of the steps up to ``until`` (no audit needs them) and after ``after`` (rolled back)."""
         self._losses = {step: losses for step, losses in self._losses.items() if until < step <= after}
         self._closed = {step: closed for step, closed in self._closed.items() if until < step <= after}
 

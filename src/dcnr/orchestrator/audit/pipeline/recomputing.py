@@ -52,7 +52,7 @@ class Recomputation:
         ]
         self._opened = 0
         self._parts: defaultdict[tuple[int, int], set[int]] = defaultdict(set)
-        """Segments that are done with a microbatch. They are reported again on new links."""
+        """Segments that the auditor has reported done, by (step, microbatch). Sets, so that a report it repeats on a new link counts once."""
         self._receipts: list[m.Signed] = []
         self._accounts: list[Account] = []
         self._doubted = doubted
@@ -60,7 +60,7 @@ class Recomputation:
         self._stored: dict[Sha256, int] = {}
         """Objects that the auditor has stored as evidence, with their sizes."""
         self._waits_for: set[Sha256] = set()
-        """Evidence objects that must be stored before the outcome is reported."""
+        """Hashes of the inputs that the auditor must upload as evidence before this recomputation ends."""
         self._outcome: AuditorOutcome | None = None
         self._began_at = self._heard_at = effects.awake
         effects.send(auditor, self._ticket())
@@ -178,7 +178,7 @@ class Recomputation:
         return self._opened + parts + len(self._accounts) + len(self._waits_for & self._stored.keys())
 
     def _open(self) -> None:
-        """Give the auditor the next microbatches."""
+        """Sends the auditor the next microbatches to recompute, as far as the window allows."""
         if self._outcome is not None:
             return
         audit = self._audit
@@ -241,7 +241,7 @@ class Recomputation:
         return AuditorOutcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
 
     def _finish(self, outcome: AuditorOutcome) -> None:
-        """Reports the outcome as soon as the evidence is stored."""
+        """Ends the recomputation with the auditor's result, as soon as the auditor has uploaded any evidence."""
         self._outcome = outcome
         account = self._accounts[-1]
         # Also if the result is that of the host, because its twin may have another one.

@@ -36,7 +36,7 @@ class ToleranceCheck(Recomputation):
         assert audit.across is not None
         self._receivers = audit.across
         self._left: list[m.Compare] = []
-        """Comparisons without an answer. Only the first one was asked for, so that the auditor needs little memory."""
+        """Tensor comparisons that the auditor has yet to answer. Only the first was sent, so that it needs little memory."""
         self._deviations: list[m.Deviation] = []
         self._losses: dict[int, dict[VNodeId, float]] = {}
         """The auditor's losses, by microbatch and cost."""

@@ -85,10 +85,10 @@ class Twins:
         self._accounts: dict[tuple[PeerId, int], dict[PeerId, Account]] = {}
         """Receipts of a host and its twin that wait to be compared, by (host, step)."""
         self._agreed: dict[PeerId, int] = {}
-        """The newest step up to which a host and its twin agree."""
+        """For each host, the newest step up to which it and its twin have signed the same results."""
         self._agreed_at: dict[PeerId, Instant] = {}
         self._waits: set[PeerId] = set()
-        """Hosts that wait for their twins, or their twins for them."""
+        """Hosts with a running timeout, because only one of host and twin has sent its receipt for the next step to compare."""
         self._deciding = False
         """Whether it is being decided which of a host and its twin is wrong."""
         self._replacing: set[PeerId] = set()
@@ -108,7 +108,7 @@ class Twins:
         self._agreed_at = dict.fromkeys(self.pairs, self._effects.now)
 
     def resume_from(self, done_step: int) -> None:
-        """Resumes comparing after a takeover. Hosts and twins repeat their receipts of the steps that are not settled."""
+        """Resumes comparing hosts with their twins after a takeover. Both resend their receipts of the steps that audits may still need."""
         for host in self.pairs:
             first = min((step for peer, step in self._accounts if peer == host), default=done_step + 1)
             self._agreed[host] = max(self._agreed[host], min(done_step, first - 1))
@@ -123,7 +123,7 @@ class Twins:
         return all(step <= self._agreed.get(host, step) for host in self.pairs)
 
     def waits(self) -> bool:
-        """Whether nothing may be opened until a disagreement is decided."""
+        """Whether the owner must start no microbatches, because a host and its twin disagree and it is not known yet which is wrong."""
         return self._deciding
 
     # --- reports --------------------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Twins:
             self._compare(host)
 
     def _patience_s(self, host: PeerId) -> float:
-        """How long to wait for what others have signed of the step after the last one about which a host and its twin agree."""
+        """Timeout for the missing receipts of the next step that a host and its twin are compared on. It grows with the step's duration."""
         took_s = self._effects.now - self._agreed_at.get(host, self._effects.now)
         return self._effects.limits.receipt_patience_s + 2 * took_s
 
