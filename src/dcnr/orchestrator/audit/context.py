@@ -75,7 +75,7 @@ class AuditContext:
     microbatches: OpenMicrobatches
     peer_snapshots: PeerSnapshots
     excluded: set[PeerId]
-    """The PNodes that the session excludes, to which audits add."""
+    """PNodes that the session does not use, because of wrong results, contradictions or repeated failures. Audits add to the set."""
     session: AuditedSession
 
     @property

@@ -8,7 +8,7 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrongResult:
-    """A proven wrong result, or one of two contradictory ones. ``base``: the newest restore point before the audited steps."""
+    """An audit's finding that a result is wrong, contradicted or uncheckable. The session rolls back to ``base``, saved before it."""
 
     instance: Instance
     step: int
@@ -17,7 +17,7 @@ class WrongResult:
     peer: PeerId = PeerId("")
     """The PNode whose result is wrong; empty = unknown."""
     unproven: int = 0
-    """The first step since which this PNode took part without an audit; 0 = none before the audited steps."""
+    """The suspect PNode's first step that no audit has confirmed; the rollback goes before it if it can. 0 = no earlier one."""
     evidence: Sha256 = Sha256("")
     counted: int = 0
     """The first step that may have wrong results, if it is before ``step``."""

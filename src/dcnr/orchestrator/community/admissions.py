@@ -41,7 +41,7 @@ CHARTERS = "charter/"
 _INVITES = "community/invites/"
 _EXCLUDED = "community/excluded/"
 _NEWS_PER_S = 0.1
-"""Rate limit for checking a member's ``CommunityNews``, by which it offers charter versions that the store may lack."""
+"""Rate limit per member for ``CommunityNews``, by which it offers charters that the store lacks, on a new link and after news."""
 _NEWS_BURST = 10.0
 USES_MOST = 1000
 """Maximum number of machines per invite. Each takes one object in the store, and these are searched in order."""

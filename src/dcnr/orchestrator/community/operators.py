@@ -42,7 +42,7 @@ class Operators:
         self._complete = False
         """Whether all certificates that were in the store at this orchestrator's start have been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
-        """Unix times between which no PNode's trust changes (the clock may be set back). The end is 0 after a new certificate."""
+        """Unix times between which the PNodes' computed trust holds (the clock may be set back). The end is 0 after a new certificate."""
 
     def begin(self) -> None:
         """Reads new certificates from the store, now and every few seconds."""

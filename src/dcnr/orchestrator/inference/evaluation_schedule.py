@@ -24,7 +24,7 @@ def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
 
 
 class EvaluationSchedule:
-    """Schedules a session's evaluations. ``compute`` starts one, ``emit`` gets its result, and ``over`` is called after each."""
+    """Schedules a session's evaluations. ``compute(checkpoint, most examples, callback)`` runs one; then come ``emit`` and ``over``."""
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
 
 RESULT = -1
-"""Frame edge number of the first model output sent to the orchestrator; further ones count down. An output may arrive after ``Done``."""
+"""Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""
 
 
 @dataclass(slots=True)
