@@ -54,7 +54,7 @@ class Limits:
     worker_check_s: float = 1.0
     """How often a watchdog reads the CPU time of a worker, which takes 0.1 ms."""
     worker_idle_s: float = 30.0
-    """Time after which an idle worker with pending tasks counts as hanging. A disk that wakes up takes a few seconds."""
+    """Time after which a worker that has pending tasks but uses no CPU counts as hanging. A disk that wakes up takes a few seconds."""
     worker_idle_cpu_s: float = 0.1
     """CPU time per ``worker_idle_s`` below which a worker is idle. Timers of background threads need less. A worker with low priority gets
     more, unless 30 other programs want its core."""
@@ -111,11 +111,11 @@ class Limits:
     keepalive_timeout_s: float = 4.0
     """Time after which a connection is closed if the other machine does not acknowledge its bytes."""
     dial_back_ports: int = 4
-    """Most ports in one dial-back request: the peer's own and the router's, with some to spare."""
+    """Most ports in one dial-back request ("connect to me, to test if I am reachable"): the peer's own and the router's, and spares."""
     dial_backs_per_minute: int = 300
     """Rate limit for dial-back requests per IP address or IPv6 /64: 100 machines behind one NAT, each asking every ``reach_again_s``."""
     dial_backs_at_once: int = 50
-    """Most dial-backs that a peer runs concurrently."""
+    """Most dial-backs (test connections to peers that ask whether they are reachable) that a peer runs concurrently."""
     reach_interval_s: float = 300.0
     """Interval of a peer's reachability checks. Routers get new addresses about daily; a new local address is noticed at once."""
     reach_again_s: float = 60.0
@@ -158,7 +158,7 @@ class Limits:
     channel_idle_s: float = 60.0
     """Idle time after which a pooled data service connection is closed, as its PNode may be gone. A new one takes milliseconds."""
     stored_repeat_s: float = 2.0
-    """Interval at which ``Stored`` is resent until it is answered, because the owner may have changed."""
+    """Interval at which a PNode repeats its report that a snapshot is uploaded until it is answered: the owner may have changed."""
     store_retry_s: float = 0.5
     """Pause before a store call with an unknown outcome is repeated with the same bytes."""
     store_patience_s: float = 5.0
@@ -210,7 +210,7 @@ class Limits:
     pnode_patience_s: float = 60.0
     """Time for which a client that creates a session waits for the first PNode, whose speed measurement takes up to a minute."""
     serving_ttl_s: float = 120.0
-    """Idle time after which serving instances are released."""
+    """Idle time after which a model that was loaded on PNodes for inference or evaluation is unloaded."""
     serving_poll_s: float = 5.0
     """How often an orchestrator polls for the promotion of a release, while clients follow its name: one small read."""
     serving_renewal_s: float = 600.0
@@ -362,7 +362,7 @@ class Limits:
     mixed_prefill_token_budget: int = 32
     """Most prompt tokens in a step that also decodes. The decoding requests then run about three times more slowly, but do not stop."""
     prefill_step_s: float = 3.0
-    """Target duration of a prefill step, for which slow machines shrink the chunk: keepalives are only sent between steps."""
+    """Target duration of a prefill step, for which slow machines shrink the chunk: requests and aborts are only read between steps."""
     serving_overhead_bytes: int = 250 << 20
     """Memory of a serving process in addition to weights and caches: interpreter and torch."""
     serving_positions_least: int = 4096
@@ -441,7 +441,7 @@ class Limits:
     pnode_overhead_bytes: int = 300 << 20
     """Memory of a PNode in addition to VNodes: interpreter, torch, buffers (measured: about 250 MB)."""
     copies_bytes: int = 8 << 20
-    """Size of the weights whose states are written together for a snapshot. Only these stay in memory if it or its session is aborted."""
+    """Most bytes of weights whose states a PNode copies and writes at a time for a snapshot. Only these stay in memory after an abort."""
     compute_queue: int = 2
     """Number of tasks at a worker: one runs and one waits, so that the worker does not wait for the event loop."""
     contribution_interval_s: float = 2.0
@@ -498,11 +498,11 @@ class Limits:
     """Most concurrent uploads to a PNode, each with an open file and up to ``upload_window_bytes`` of memory. A home connection receives
     faster than many others send, and ``interrupted_most`` of the uploads may wait for their senders."""
     draws_kept: int = 10_000
-    """Number of audit draws and their answers that the store keeps per orchestrator start: a few days, with some 2 KB each."""
+    """Audit draws (random choices of whom to audit) and verdicts that the store keeps per orchestrator start: a few days, 2 KB each."""
     draw_look_s: float = 1.0
-    """How often an orchestrator looks for receipts of other orchestrators' sessions, while there are others: one small read."""
+    """How often an orchestrator polls the store for other orchestrators' receipts, to pick at random whom to audit: one small read."""
     draw_patience_s: float = 3.0
-    """How long the owner of a session waits for the audit draws of other orchestrators. Audits come later anyway."""
+    """How long a session's owner waits for the other orchestrators' random choices of whom to audit. Audits come later anyway."""
     receipt_patience_s: float = 30.0
     """Time after a step is stored from which a host's missing receipts count as withheld. Hosts send them with the updates."""
     audit_silence_s: float = 300.0
@@ -513,23 +513,23 @@ class Limits:
     auditor_rest_s: float = 3600.0
     """Time for which an auditor that timed out does not audit the same PNode again. One that stalls on purpose can do so twice an hour."""
     auditor_patience_s: float = 300.0
-    """Total time for which the audit of an interval waits for busy auditors. Its tensors stay on the disks of its hosts meanwhile, and the
-    end of a session waits, too."""
+    """Total time for which the audit of an interval (the steps between two snapshots) waits for busy auditors. Its tensors stay on the
+    disks of its hosts meanwhile, and the end of a session waits, too."""
     evidence_most: int = 100
     """Number of wrong results whose evidence stays in the store, the newest ones: PNodes that keep lying are in quarantine."""
     evidence_bytes: int = 16 << 30
     """Store space for the evidence of wrong results. A step has three times the bytes of one PNode's weights, and the tensors that it has
     received. If these alone are more, the evidence consists of the signed receipts."""
     retained_bytes: int = 4 << 30
-    """Disk space per session for the received tensors that a PNode keeps for auditors until they are settled: an hour at 10 Mbit/s."""
+    """Disk space per session for the received tensors that a PNode keeps until no audit can need them: an hour at 10 Mbit/s."""
     retained_s: float = 86400.0
-    """How long a PNode keeps unsettled tensors for auditors after their session has left it. Audits take hours at most."""
+    """How long a PNode keeps the tensors that audits may still need after their session has left it. Audits take hours at most."""
     retaining_bytes: int = 256 << 20
     """Most bytes of tensors for auditors that wait in memory for the disk. More are dropped, and those steps cannot be audited."""
     peer_snapshot_patience_s: float = 300.0
     """Deadline for a peer snapshot, plus the time of its bytes at ``upload_least_bytes_per_s``. It equals ``transfer_timeout_s``."""
     move_patience_s: float = 15.0
-    """Longest time for which a session stops for a move."""
+    """Time for which training may pause while VNodes move to another PNode. The estimated transfer time of their states extends it."""
     replica_holder_distrust_s: float = 300.0
     """Time for which a PNode that failed to hold a peer snapshot (full disk, unreachable) is not asked again."""
     checkpoint_retry_most_s: float = 60.0
@@ -548,15 +548,15 @@ class Limits:
     window_extra: int = 1
     """Microbatches in flight in a pipeline in addition to one per segment: 3 for two stages (measured: 4 % faster than 2)."""
     audits_first: int = 10
-    """Consecutive audits that an untrusted PNode must pass before it is only sampled, as in BOINC. One that lies in every tenth interval is
-    found with 65 % before that, and one that always lies at once."""
+    """Consecutive audits that an untrusted PNode must pass before it is only sampled, as in BOINC. One that lies in a tenth of its audited
+    ranges of steps is found with 65 % before that, and one that always lies at once."""
     audit_floor: float = 0.02
-    """Least share of an untrusted PNode's intervals that are audited. An audit repeats the computation, and receipts cost about as much
-    as these audits; 5 % for everything is the aim. One that lies in every tenth interval is found within 500 intervals on average."""
+    """Least share of an untrusted PNode's intervals (steps between two snapshots) that are audited. Receipts cost about as much as these
+    recomputations; 5 % for everything is the aim. One that lies in every tenth interval is found within 500 on average."""
     audit_trusted_share: float = 0.25
     """Audit rate of trusted PNodes relative to untrusted ones: their operators answer for them, but memory fails everywhere."""
     audits_suspected: int = 3
-    """Audits that a suspected PNode must pass before it is only sampled again: one may be of an earlier interval."""
+    """Audits that a suspected PNode must pass before it is only sampled again: one of them may be of steps from before the suspicion."""
     withheld_most: int = 3
     """Consecutive audits without the data of a PNode after which it is quarantined. A link may break during one."""
     quarantine_first_s: float = 3600.0
@@ -564,7 +564,7 @@ class Limits:
     quarantine_most_s: float = 90 * 86400.0
     """Longest quarantine of a PNode."""
     ledger_interval_s: float = 30.0
-    """How often an orchestrator appends the settled results to the ledger. Every orchestrator on the store reads each entry."""
+    """How often an orchestrator appends finished work and its audit results to the ledger. Every orchestrator reads each entry."""
     ledger_state_every: int = 100
     """Interval, in entries, of the ledger entries that contain its complete state, so a start reads at most twice as many."""
 

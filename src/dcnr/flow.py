@@ -53,7 +53,7 @@ class _FirstAnswer:
             self._later(answer)
 
     def wait(self) -> bool:
-        """Switches to asynchronous delivery. Returns whether the result is still outstanding."""
+        """Makes a later result resume the flow through the callback. Returns whether the awaited result has yet to arrive."""
         self._at_once = False
         return not self.answers
 

@@ -19,7 +19,7 @@ NetworkId = NewType("NetworkId", str)
 DatasetId = NewType("DatasetId", str)
 """sha256 of a dataset's manifest, in hexadecimal."""
 SessionId = NewType("SessionId", str)
-"""Id of a training run; with the prefix ``serve-``, of read-only serving instances; with ``audit-``, of recomputed steps of a run."""
+"""Id of a training run; with the prefix ``serve-``, of a read-only placement for inference; with ``audit-``, of a recomputation."""
 Sha256 = NewType("Sha256", str)
 """A SHA-256 digest as 64 hexadecimal characters."""
 LogIndex = NewType("LogIndex", int)
@@ -33,7 +33,7 @@ SERVING, AUDIT = "serve-", "audit-"
 
 
 def is_temporary(session: str) -> bool:
-    """Whether a session has no log of its own, as serving instances and audits do not."""
+    """Whether a session id is that of an inference placement or an audit, which have no log of their own, not of a training run."""
     return session.startswith((SERVING, AUDIT))
 
 

@@ -223,7 +223,7 @@ class Close(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compute(Effect):
-    """Run a task (``dcnr.pnode.tasks``, ``dcnr.inference.generation``) on a worker; ends in ``Computed`` or ``ComputeFailed``."""
+    """Run a compute task, such as one of ``dcnr.pnode.tasks``, on a worker thread or process; ends in ``Computed`` or ``ComputeFailed``."""
 
     task: int
     worker: int
@@ -360,7 +360,7 @@ class Delete(Effect):
     session: SessionId
     objects: tuple[Sha256, ...]
     own: bool = False
-    """Delete only this PNode's own copies, not the replicas of the same objects that it holds for others."""
+    """Whether to delete only this PNode's own copies, and keep the replicas of the same objects that it holds for others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -377,12 +377,12 @@ class HomeScanned(Event):
     shards: tuple[Sha256, ...] = ()
     """Cached shards of remote tables."""
     problem: str = ""
-    """Why the home cannot be written."""
+    """Why the PNode's home folder cannot be written; '' = it can."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evict(Effect):
-    """Delete cached weights and shards from the home."""
+    """Delete these cached inference weights and dataset shards from the PNode's home."""
 
     objects: tuple[Sha256, ...]
 
@@ -429,7 +429,7 @@ TransferEvent = Downloaded | Fetched | Kept | Uploaded | TransferFailed
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retain(Effect):
-    """Save a tensor in the home, for comparison with an auditor's result. Best effort; the tensor is read before any later effect."""
+    """Save a tensor in the home for audits, as an input to recompute from or a result to compare. Best effort; read before later effects."""
 
     session: SessionId
     step: int
@@ -438,7 +438,7 @@ class Retain(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settle(Effect):
-    """Delete the retained tensors of the session's steps up to ``step``; ``None`` = all."""
+    """Delete the tensors that this PNode has kept for audits of the session's steps up to ``step``; ``None`` = all."""
 
     session: SessionId
     step: int | None = None
@@ -684,7 +684,7 @@ class StoreDelete(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreHint(Effect):
-    """Overwrite a mutable store object: the log's head pointer (``log/HEAD``) or the owner's lease (``beat``). Best effort."""
+    """Overwrite a mutable store object: a session log's head pointer (``log/HEAD``) or an orchestrator's lease. Best effort."""
 
     key: str
     data: bytes

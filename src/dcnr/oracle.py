@@ -67,13 +67,13 @@ class ArrayRows:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepResult:
-    """The result of a training step. ``loss`` is the weighted sum of all costs; ``grad_scale`` is 1 unless the global norm was clipped."""
+    """The result of a training step. ``loss`` is the weighted sum of all losses; ``grad_scale`` is 1 unless the global norm was clipped."""
 
     step: int
     loss: float
     grad_scale: float
     metrics: Mapping[str, float] = field(default_factory=dict)
-    """Values of the model's metrics by name, those that are finite."""
+    """The step's values of the model's metrics, by name. Those that are not finite are left out."""
 
 
 class Trainer:
@@ -229,7 +229,7 @@ class Trainer:
         return {name: from_array(source.take(name, rows)) for name in self._whole.columns}
 
     def _measured(self, metrics: dict[str, float], activations: Mapping[str, Sequence[float]]) -> dict[str, float]:
-        """Metrics in the definition's order. ``activations``: for each metric, its sums of squares by microbatch."""
+        """Returns the step's finite metrics in the model's order. ``activations``: for each RMS metric, its sums of squares by microbatch."""
         for metric in self.network.definition.metrics:
             if metric.type == "activation_rms":
                 elements = self.network.vnodes[metric.node_id].outputs[metric.slot_id].elements

@@ -56,10 +56,10 @@ class Ports:
     return_memory: Callable[[], None] | None = None
     """Callback that returns freed memory to the operating system when a session has ended here."""
     admit: Callable[[SessionId, str], None] | None = None
-    """Authorizes other PNodes with a token to write and read states of a session here."""
+    """Callback (session, token) that lets other PNodes with this token upload and download the session's objects here."""
     servings: InferenceService | None = None
     register: Callable[[str], Awaitable[Registered]] | None = None
-    """The unary call ``Membership.Register`` at an address."""
+    """Function that registers this PNode at the orchestrator with the given address (the RPC ``Membership.Register``)."""
     # For orchestrators.
     refuses: RefusalProbe | None = None
     store: Store | None = None
@@ -83,10 +83,10 @@ class Driver:
         self._tasks: set[asyncio.Task[None]] = set()
         self.clients = PendingCalls(limits, self.post)
         self._orchestrators: dict[PeerId, str] = {}
-        """Orchestrators that have answered, with their last address."""
+        """The last known address of each orchestrator that this process has registered at or had a connection to."""
         self._linked: dict[PeerId, e.LinkUp] = {}
         self._dialing: dict[PeerId, list[tuple[PeerId, str]]] = {}
-        """Orchestrators to which a link is being opened, with the names and addresses that the state machine used."""
+        """Per orchestrator being connected to, the (peer id, address) of each ``Dial`` effect that waits for the outcome; the id may be ''."""
         self.joined = asyncio.Event()
         """Set at the first link to an orchestrator, when a PNode is ready."""
         self._ports: Ports | None = None
@@ -321,7 +321,7 @@ class Driver:
         return self._store
 
     def _start(self, work: Coroutine[Any, Any, None], effect: e.Effect) -> asyncio.Task[None]:
-        """Start work as a task of the driver. An exception that is not mapped to an event is a bug."""
+        """Runs the coroutine that performs ``effect`` as an asyncio task. An exception that escapes from it is a bug, and ends the process."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
 

@@ -27,7 +27,7 @@ TEMPORARY = ".{}." + "[0-9a-f]" * 8
 _UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 """Error numbers by which a file system says that it does not support an operation."""
 _warned: set[tuple[int, str]] = set()
-"""Pairs of a device and a missing feature that have been logged already."""
+"""The (device, missing feature) pairs, such as a file system without locks, for which a warning has been logged, to log each once."""
 
 logger = logging.getLogger(__name__)
 

@@ -29,7 +29,7 @@ NUMBER = struct.Struct("i")
 """Encoding of the integers that a fork server exchanges: the length of a request, a process id, an exit code."""
 
 _READ_LATER = ("DCNR_", "AWS_", "XDG_", "PYTEST_")
-"""Prefixes of environment variables that no import reads (like those of proxies). A child that differs in others needs another server."""
+"""Prefixes of environment variables that no import reads, so children that differ only in these (or proxies) share a fork server."""
 _ALWAYS = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
 """Environment of every child, which gRPC reads at import. No process forks after it has used gRPC."""
 _LOAD_TIMEOUT_S = 180.0
@@ -169,11 +169,11 @@ class ForkServers:
         """The fork server that has forked this process."""
         self._users = 0
         self._lock = threading.Lock()
-        """Protects ``_servers`` and ``_users``. It is never held during a wait."""
+        """Lock for the table of fork servers and the count of their users. It is never held during a wait."""
 
     @contextlib.contextmanager
     def hold(self) -> Iterator[None]:
-        """Keep the servers while the block runs. They end when nobody holds them."""
+        """Context manager that keeps the fork servers running. They end when the last such block ends."""
         with self._lock:
             self._users += 1
         try:
@@ -189,7 +189,7 @@ class ForkServers:
                 server.end()
 
     def prepare(self, environment: Mapping[str, str], loaded: str | None) -> None:
-        """Let a server load its code before the first process is needed. Does not wait for it."""
+        """Starts a fork server, so that it preloads the modules ``loaded`` before the first child is needed. Does not wait for it."""
         if loaded is not None and can_fork():
             self._server(environment, loaded)
 

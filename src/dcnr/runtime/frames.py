@@ -9,11 +9,11 @@ _HEAD = struct.Struct("<BQQ")
 HEAD_BYTES = _HEAD.size
 
 DATA = 0
-"""Frame with an inference request, or a part of its response, as protobuf."""
+"""Kind of frame with an inference request or response chunk (protobuf), or with a data-parallel worker's task or result."""
 END = 1
-"""Frame that ends a request: the response is complete, or was canceled."""
+"""Kind of frame that ends or cancels an inference request. For a data-parallel worker, it cancels a task or reports its failure."""
 STATE = 2
-"""Frame with JSON: first the model to serve, then the status of the worker process."""
+"""Kind of frame with a serving process's settings or status (JSON), or with a data-parallel worker's last result before it exits."""
 PART = 3
 """Frame to or from another pipeline stage of a split model; its number is that of the stage."""
 AGAIN = 4

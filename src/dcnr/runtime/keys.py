@@ -106,7 +106,7 @@ def fingerprint(der: bytes) -> Sha256:
 
 
 def open_secret(path: Path) -> str:
-    """The secret of a group in a file, which is created if it does not exist. Raises :class:`Unavailable`, ``OSError``."""
+    """Reads the shared secret of a group of machines from a file, which is created if missing. Raises :class:`Unavailable`, ``OSError``."""
     secret = _read_private(path, lambda: secrets.token_hex(GROUP_SECRET_DIGITS // 2).encode()).decode(errors="replace")
     if len(secret.strip()) != GROUP_SECRET_DIGITS:
         raise Unavailable(f"{path} is damaged: delete it, and the group gets a new secret")

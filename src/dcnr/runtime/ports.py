@@ -24,7 +24,7 @@ class TensorBackend(Protocol):
 
 
 class TensorTable(Protocol):
-    """The driver's table of values with reference counts. Thread-safe, because compute threads use it too."""
+    """The driver's reference-counted table of tensors, states and bytes by handle. Thread-safe, because compute threads use it too."""
 
     backend: TensorBackend
 
@@ -132,7 +132,7 @@ class Home(Protocol):
     def discard_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None: ...
 
     def delete(self, session: SessionId, objects: Sequence[Sha256], own: bool) -> None:
-        """Delete these snapshots; without ``own`` also the peer snapshots with these hashes."""
+        """Delete these objects of a session from the home; unless ``own``, also the copies of them that are held for other PNodes."""
 
     def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> AbstractContextManager[BinaryIO]:
         """Yield a file for a peer snapshot (the state of another PNode), which is kept if the block ends without an exception."""
@@ -148,13 +148,13 @@ class Home(Protocol):
     def retained(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
 
     def settle(self, session: SessionId, step: int | None) -> None:
-        """Delete the retained tensors of the steps up to this one; ``None`` = all."""
+        """Delete the tensors that were kept for audits of the session's steps up to ``step``; ``None`` = all."""
 
     def scan(self) -> HomeScanned:
         """List what the home holds for sessions and models. Raises nothing."""
 
     def evict(self, objects: Sequence[Sha256]) -> None:
-        """Delete cached weights and shards."""
+        """Delete these cached inference weights and dataset shards from the home."""
 
     def weights(self, sha256: Sha256) -> str | None:
         """Returns the path of a cached weights file for inference; ``None`` if it is missing or its hash is wrong."""

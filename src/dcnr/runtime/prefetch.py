@@ -22,7 +22,7 @@ BUFFERS_MOST = 8
 ROWS_MOST = 1000
 """Most examples in one prefetch: computing the order of so many takes some 10 ms."""
 _UNREADABLE = (CorruptObject, InvalidData, NotFound)
-"""Errors that may concern only the prefetched examples, and not those that are needed now."""
+"""Errors of a prefetch that may concern only the later examples, so that those that are needed now are read again alone."""
 
 
 @dataclass(slots=True)
@@ -33,9 +33,9 @@ class _RowBuffer:
     row_bytes: int = 0
     """Size of one example, summed over all columns; 0 = not known yet."""
     positions: dict[int, int] = field(default_factory=dict)
-    """Position in ``columns`` of each example, by its index in the dataset."""
+    """Row in the prefetch buffer's tensors of each buffered example, by its index in the dataset."""
     columns: tuple[tuple[TensorRef, Any], ...] = ()
-    """One tensor per column, with its reference, whose handle is already released."""
+    """The prefetched examples: per dataset column, a reference (for shape and dtype; its handle is released) and the tensor."""
 
 
 class RowPrefetcher:

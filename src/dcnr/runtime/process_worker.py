@@ -35,7 +35,7 @@ class _WorkerProcess:
     outbox: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
     """Frames to write to the worker's stdin; ``None`` closes it, which ends the worker."""
     pending: dict[int, str] = field(default_factory=dict)
-    """Tasks without a result yet, each with the name of its type."""
+    """The tasks that were sent to the worker process and have no result yet: the name of each one's type, by task id."""
     thread: threading.Thread | None = None
     process: ChildProcess | None = None
     watching: asyncio.Task[None] | None = None

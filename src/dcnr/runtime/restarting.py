@@ -11,7 +11,7 @@ from dcnr.runtime.supervisor import Child, LocalNetwork
 _RESTART_PAUSE_S = 1.0
 """Backoff before a dead process is restarted. It doubles with each early exit. After SIGTERM there is none."""
 _EARLY_EXIT_S = 10.0
-"""An exit within this time after the start counts as an early exit."""
+"""A supervised process that exits within this many seconds of its start counts as crash-looping, unless it was told to end."""
 _EARLY_EXITS_MOST = 5
 """After this many early exits in a row, a process is not restarted any more."""
 
@@ -37,7 +37,7 @@ class Restarts:
 
 @dataclass(slots=True)
 class _Supervised:
-    """One supervised position in the local network, with its current process."""
+    """One orchestrator, PNode or gateway of a local network across its restarts: its current process and its backoff."""
 
     child: Child
     restarts: Restarts = field(default_factory=Restarts)

@@ -1,4 +1,4 @@
-"""Keeps the tensors that a PNode has received for auditors, until their steps are settled.
+"""Keeps the tensors that a PNode has received on disk, so that auditors can recompute its steps, until no audit can need them.
 
 A dedicated thread writes them in order, so that they delay neither fences nor snapshots. Writes are batched, because waking the thread for
 each tensor would cost more than the write.
@@ -19,9 +19,9 @@ from dcnr.runtime.tensors import CountedTable
 logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0
-"""Longest time for which a tensor waits for its batch."""
+"""Longest time for which a tensor that is kept for auditors waits in memory, to be written to disk in a batch with others."""
 BATCH_BYTES = 16 << 20
-"""A batch of this size is written at once."""
+"""Bytes of tensors for auditors in memory from which they are written to disk at once, without waiting for more."""
 
 _Tensor = tuple[Retain, memoryview]
 
@@ -37,7 +37,7 @@ class Retainer:
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "retained")
         self._unwritten: list[_Tensor] = []
         self._bytes = 0
-        """Total size of the tensors that are still in memory."""
+        """Total size of the tensors for auditors that are not on disk yet. Beyond ``Limits.retaining_bytes``, new ones are dropped."""
         self._timer: asyncio.TimerHandle | None = None
 
     def keep(self, effect: Retain) -> None:
@@ -81,7 +81,7 @@ class Retainer:
             self._table.release(effect.tensor.handle)
 
     async def settle(self, session: SessionId, step: int | None) -> None:
-        """Delete the tensors of the session's steps up to this one; ``None`` = all."""
+        """Delete the tensors that were kept for audits of the session's steps up to ``step``, written or not; ``None`` = all."""
         waiting, self._unwritten = self._unwritten, []
         for effect, data in waiting:
             if effect.session == session and (step is None or effect.step <= step):

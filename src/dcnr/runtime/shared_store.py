@@ -13,7 +13,7 @@ from dcnr.session.release import shared_key
 
 T = TypeVar("T")
 _REMEMBERED = 10_000
-"""Most keys that are cached as shared with a release."""
+"""Most store keys for which it is remembered that a session's object is found among the weights of a release."""
 
 
 class SharedStore(SpaceWatch):

@@ -43,7 +43,7 @@ class StoreEffects:
         self._limits = limits
         self._post = post
         self._hints: dict[str, bytes] = {}
-        """The newest value for each key whose overwrite is in progress."""
+        """The newest value to write for each lease or log head pointer whose write to the store is in progress, by key."""
 
     async def ask(self, effect: StoreRequest) -> None:
         try:

@@ -23,7 +23,7 @@ class SpaceWatch:
         self._store = store
         self._post = post
         self._refused: dict[SessionId, str] = {}
-        """The newest refused object of each session."""
+        """Per session, the key of the last object that the full store has refused. When it accepts that one, it has space again."""
 
     @contextmanager
     def _watched(self, key: str) -> Iterator[None]:

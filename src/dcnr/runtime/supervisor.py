@@ -50,7 +50,7 @@ class Child:
     home: Path
     process: ChildProcess
     lines: queue.Queue[bytes]
-    """Receives the child's first line on stdout, which reports that it is ready."""
+    """Queue for the child process's first line on stdout, which reports that it is ready; empty bytes if it ended before."""
     started_at: float
     """Start time on the monotonic clock."""
     started: str
@@ -198,7 +198,7 @@ class LocalNetwork:
         """Whether the PNodes that are started from now on use `--portable` kernels."""
         self._store = store or str(self.home / "store")
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
-        """Where each orchestrator listens."""
+        """The address on which each orchestrator of the local network listens, by number."""
         self._community = community or bool(untrusted) or not listen.startswith(LOOPBACK)
         self._untrusted = untrusted or {}
         self._commands = ["127.0.0.1:0" if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
@@ -276,7 +276,7 @@ class LocalNetwork:
 
     @property
     def children(self) -> list[Child]:
-        """All processes: first orchestrators, then PNodes."""
+        """All child processes of the local network: orchestrators, then PNodes, then the gateway."""
         return [*self.orchestrators, *self.pnodes, *self.gateways]
 
     @property

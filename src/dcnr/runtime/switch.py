@@ -74,7 +74,7 @@ class Switch:
         self._thread = threading.Thread(target=self._loop.run_forever, name="switch", daemon=True)
         self._tasks: set[asyncio.Task[None]] = set()
         self._cuts: list[tuple[str, str]] = []
-        """Names and addresses of the processes that are cut off."""
+        """The (name, listening address) of each PNode that the proxy currently isolates, to simulate a network partition."""
         self._healed = asyncio.Condition()
 
     def start(self) -> None:
@@ -186,7 +186,7 @@ class Switch:
 
 
 def _name(head: bytes) -> str:
-    """The user name in the proxy's address; empty if there is none."""
+    """Returns the calling PNode's name, which is the user name in a ``CONNECT`` request's ``Proxy-Authorization``; '' if there is none."""
     for line in head.decode("latin-1").split("\r\n")[1:]:
         key, _, value = line.partition(":")
         if key.lower() == "proxy-authorization":

@@ -32,10 +32,10 @@ class Watchdog:
     def __init__(self, limits: Limits, backoff: Backoff) -> None:
         self._limits, self._backoff = limits, backoff
         self._finished: set[str] = set()
-        """Kinds of tasks that have returned at least once."""
+        """Kinds of tasks that the watched worker has finished at least once. The first task of a kind gets a much longer timeout."""
         self._age_s = self._waited_s = self._longest_s = self._idle_s = 0.0
         self._cpu_s = 0.0
-        """CPU time of the worker when ``_idle_s`` was last zero."""
+        """CPU time of the worker at the start of its current idle period. A worker that adds too little to it counts as hanging."""
 
     def finished(self, kind: str) -> None:
         """Record that a task has returned."""

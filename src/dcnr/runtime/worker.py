@@ -113,7 +113,7 @@ class ThreadWorker:
             del done
 
     def _next(self) -> int | None:
-        """The next task's number; until there is one, the time goes into what later tasks need."""
+        """Blocks until a task is queued and returns its id; ``None`` = end. Meanwhile it does idle work, such as deferred weight gradients."""
         try:
             while self._order.empty() and self._use_idle_time():
                 pass
