@@ -382,7 +382,7 @@ def _write_new(path: Path, draft: Draft) -> Path:
 
 
 def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
-    """Appends ``charter`` to the versions ``before``, signed by the user if that counts. Raises :class:`UsageError` for invalid values."""
+    """Appends ``charter`` to the versions ``before``, signed by the user if that signature is needed. Raises :class:`UsageError`."""
     from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.charter import read_charter
 

@@ -115,7 +115,7 @@ def _network(given: str | None) -> Iterator[str]:
 
 
 def _default_model(net: Client) -> str:
-    """The model to talk to if none is named."""
+    """Returns the model for ``dcnr chat`` if none is named: the release promoted last if it has a tokenizer, else :data:`DEFAULT`."""
     from dcnr.session.release import CURRENT
 
     return CURRENT if any(known.current and known.release.reads for known in net.releases()) else DEFAULT

@@ -26,10 +26,10 @@ START_CHECK_S = 0.2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpNote:
-    """Record by which other commands discover a running ``dcnr up``: its orchestrators' addresses, process id and home folder."""
+    """Record by which commands discover a ``dcnr up``, ``chat`` or ``orchestrator`` that runs a network here: addresses, pid and home."""
 
     address: str
-    """Comma-separated addresses of all orchestrators. Empty while they start."""
+    """Comma-separated addresses of the orchestrators of a network that runs on this machine. Empty while they start."""
     pid: int
     home: Path
     started: str | float
@@ -59,7 +59,7 @@ def every_network() -> list[UpNote]:
 
 
 def _running(note: Any) -> UpNote | None:
-    """Parses a note; ``None`` if it is malformed, or if its process was killed and could not clean up."""
+    """Parses one record of the file of running networks; ``None`` if it is malformed, or its process was killed and left it behind."""
     import psutil
 
     from dcnr.runtime.process_start import is_start_of
@@ -92,7 +92,7 @@ def up_note(address: str, home: Path) -> Iterator[None]:
 
 
 def _file() -> Path:
-    """Path of the newest network's note. Its field ``earlier`` lists the other networks, and ``starting`` those not yet ready."""
+    """Path of the file that lists this machine's networks: the newest at top level, others in ``earlier`` and ``starting``."""
     return state_folder() / "up.json"
 
 
@@ -148,7 +148,7 @@ def find_network(given: str | None, name: str = "") -> str:
 
 
 def _awaited() -> list[UpNote]:
-    """The running networks. If there is none, and one is starting, wait for it."""
+    """Returns the networks that run on this machine. If there is none but one is starting, first waits for it."""
     end, announced = time.monotonic() + START_MOST_S, False
     while not (running := running_networks()) and (starting := every_network()) and time.monotonic() < end:
         if not announced:

@@ -37,7 +37,7 @@ class Conversation:
         self.history: list[tuple[str, str]] = []
         """Pairs of user message and response. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
-        """Number of old exchanges that were dropped to fit the context length."""
+        """Number of old (message, response) pairs that were dropped from the chat history to fit the context length."""
         self._network = network
         self._name = name
         self._settings = settings

@@ -82,7 +82,7 @@ def _explain_in_session(net: Client, session: str | None, subject: str) -> dict[
 
 
 def _text(name: str, value: Any) -> str:
-    """Format a value for the terminal."""
+    """Formats the field ``name`` of the output of ``dcnr explain`` for the terminal."""
     match name:
         case "stages":
             return "; ".join(map(_stage_text, value))
@@ -116,7 +116,7 @@ def _stage_text(stage: Mapping[str, Any]) -> str:
 
 
 def _models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
-    """A session's model as written in its file, and as it is computed."""
+    """Returns two graphs of a session's model: as written in its file, and after the rewrites with which it is trained."""
     from dcnr.model.analysis import analyse
     from dcnr.model.rewrite import rewritten
     from dcnr.session.record import Record

@@ -41,7 +41,7 @@ _OF_A_MODEL = (
     "added_tokens.json",
     "chat_template.jinja",
 )
-"""Lower-case patterns of the model files that ``transformers`` reads."""
+"""Lower-case globs of the files that ``transformers`` reads in a model folder. An export deletes old files that match."""
 FORMAT = "dcnr-1"
 """Format version of the tensor names and metadata in an exported safetensors file."""
 

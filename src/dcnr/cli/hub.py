@@ -96,7 +96,7 @@ def _existing(net: Client, name: str) -> ReleaseInfo | None:
 
 
 def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> ReleaseInfo | None:
-    """The release of this name and origin, if there is one. Raises :class:`UsageError` if something else has the name."""
+    """Returns the release if this model was already imported under ``name``. Raises :class:`UsageError` if something else has the name."""
     known = _existing(net, name)
     if known is None:
         net.check_release(name)
@@ -140,7 +140,7 @@ def from_hub(
 
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:
-    """Make a release of a model in a folder."""
+    """Imports a Hugging Face model from a local folder, and uploads it to the network as a release."""
     from dcnr.huggingface import read_pretrained
     from dcnr.huggingface.hub_cache import origin_of
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from dcnr.roles.volunteer import DashboardOptions
 
 _KEPT_FILE = "join.json"
-"""The file in the home of a PNode with the options of `dcnr join`."""
+"""File in a PNode's home in which `dcnr join` saves its options, to apply them again at later starts."""
 _SEARCH_S = 3.0
 """Time to search the local network for communities, which answer in less than a second."""
 _END_S = 30.0
@@ -242,7 +242,7 @@ def _read(text: str) -> Invite:
 
 
 def _kept(folder: Path) -> dict[str, Any]:
-    """The options of earlier starts with this home. Raises :class:`UsageError` if they are damaged."""
+    """Loads the options that earlier runs of `dcnr join` saved in this home. Raises :class:`UsageError` if they are damaged."""
     path = folder / _KEPT_FILE
     try:
         saved = json_module.loads(path.read_bytes())
@@ -263,7 +263,7 @@ def _keep(folder: Path, options: dict[str, Any]) -> None:
 
 
 def _typed(option: str, value: object) -> str:
-    """An option as it is typed, without the URL of a proxy, which may have a password."""
+    """Formats a saved option as a command-line flag for display, without the URL of a proxy, which may have a password."""
     flag = f"--{option.replace('_', '-')}"
     return flag if value is True or option == "http_proxy" else f"{flag} {value}"
 

@@ -159,9 +159,9 @@ class FileLayer:
     path: Path
     defaults: dict[str, Any] = field(default_factory=dict)
     lines: dict[tuple[str, ...], int] = field(default_factory=dict)
-    """Line number in the file by (command, ..., key). Keys that do not begin a line are missing."""
+    """Line number of each (command, ..., key) in the config file, for messages. Keys that do not begin a line are missing."""
     taken: dict[tuple[str, ...], str] = field(default_factory=dict)
-    """Key that has set each (command, ..., parameter), to detect duplicates: commands and options may have two names."""
+    """The config file's key that set each (command, ..., parameter), to detect one that is set twice under its two names."""
 
 
 def read(path: Path, contexts: Contexts) -> FileLayer:

@@ -35,7 +35,7 @@ frame (measured), and each microbatch has at least two."""
 
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
-    """Read PNodes from a file: a list of entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
+    """Read the hypothetical PNodes of ``dcnr plan --pnodes``: YAML entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
     from dcnr.model.file_encoding import decoded
     from dcnr.model.invisible import cleaned
 
@@ -269,7 +269,7 @@ def forecast(
 
 
 def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
-    """Predicts data-parallel training; ``None`` if no PNode has room for the whole model. ``alone_s``: the pipeline's time per microbatch."""
+    """Predicts data-parallel step times; ``None`` with twins, or if no PNode fits the model. ``alone_s``: pipeline time per microbatch."""
     from dcnr.orchestrator.placement.data_parallel import step_estimator
 
     if problem.twins or (sharing := step_estimator(problem, GRADIENT_BITS)) is None:
@@ -307,7 +307,7 @@ def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any]
 
 
 def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:
-    """Formats VNodes as ``3: embedder, head to loss``: neighbors in the model's order become one span."""
+    """Formats VNodes as ``3: embedder, head to loss``: their count, then their names, with consecutive ones as a range."""
     spans: list[list[VNodeId]] = []
     for vnode in vnodes:
         if spans and order[spans[-1][-1]] + 1 == order[vnode]:

@@ -64,7 +64,7 @@ def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> No
         (
             (
                 facts["session"],
-                facts["name"] or f"({facts['model_name']})",  # Which no command takes for a session.
+                facts["name"] or f"({facts['model_name']})",  # Parentheses: it is no session name.
                 facts["state"],
                 f"{facts['step']}/{facts['steps']}",
                 _shown_loss(facts["loss"]),
@@ -290,7 +290,7 @@ def check_range(first: int, last: int | None) -> None:
 
 
 def begun_before(base_step: int, first: int) -> str:
-    """Returns the reason why the recomputed range starts earlier than requested, or '' if it does not."""
+    """Returns why ``dcnr session verify`` recomputes from an earlier step than was requested, or '' if it does not."""
     if base_step + 1 >= first:
         return ""
     if base_step == 0:
@@ -362,7 +362,7 @@ CHART_COLUMNS_MOST = 120
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparedSession:
-    """A session's settings, its results so far, and the loss of each step."""
+    """One session's data for ``dcnr session compare``: its settings, its results so far, and the loss of each step."""
 
     title: str
     settings: Mapping[str, Any]

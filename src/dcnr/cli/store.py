@@ -25,7 +25,7 @@ app = typer.Typer(
 )
 
 _QUIET_S = 10.0
-"""Time without a newly arrived state after which ``--repair`` stops waiting for PNodes."""
+"""``dcnr store check --repair`` stops waiting for PNodes to upload missing VNode states after this long without one."""
 
 
 @app.command("check")

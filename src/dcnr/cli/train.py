@@ -30,13 +30,13 @@ from dcnr.session.options import DATA, EVALUATION, LENGTH, MODEL, OPTIMIZER, PAR
 from dcnr.session.recipe import Optimizer, Recipe, Schedule
 
 BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
-"""Supported values of options that are reserved for later versions. An option that is not given is always valid."""
+"""For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
 NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", "best", "portable")}
-"""All known values of these options, including those that are reserved for later versions."""
+"""All known values of ``--mode`` and ``--exact``, reserved ones included, to tell "not supported yet" from a typo."""
 
 
 def refuse_unbuilt(option: str, value: object) -> None:
-    """Raises :class:`NotInThisVersion` for a reserved value and :class:`UsageError` for an unknown one."""
+    """Raises :class:`NotInThisVersion` if an option's value is reserved for a later version, and :class:`UsageError` if it is unknown."""
     if value is None or str(value) in BUILT[option]:
         return
     if option in NAMED and str(value) not in NAMED[option]:

@@ -296,7 +296,7 @@ def _check_credit(exported: Any, *, json: bool) -> None:
 
 
 def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
-    """Recomputes the step or response of the evidence if this machine can, and returns the result. Raises :class:`ComputeError`."""
+    """Returns the verdict on the evidence against a PNode, recomputing its result if this machine can. Raises :class:`ComputeError`."""
     from dcnr.cli.processes.recomputing import run_child
     from dcnr.trust.receipts import StoredStateClaim
     from dcnr.trust.responses import WrongResponse

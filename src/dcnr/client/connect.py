@@ -37,8 +37,7 @@ TOKENIZER = "bpe:4096"
 
 
 class AsyncClient(ReleaseRequests):
-    """The asynchronous client of a DCNR network, which registers models, uploads datasets and starts training sessions. Its address and its
-    other methods are described in :class:`~dcnr.client.requests.Requests`."""
+    """The asyncio client of a DCNR network, for models, datasets and training. :class:`Requests` has its address and other methods."""
 
     async def session(self, name: str) -> AsyncRun:
         """Find a session by name, id or unique prefix of an id, and return a handle for following it. Raises :class:`UnknownName`."""

@@ -17,8 +17,7 @@ from dcnr.session.dataset import Column, Manifest, Shard, Split, kept_name, shar
 
 
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:
-    """Returns the manifest for a copy of a dataset whose columns are as ``needed``, still with the original's shards. Class columns that
-    become floats are also kept as integers."""
+    """Returns the manifest for a dataset's copy with the ``needed`` dtypes, still with the old shards. Class numbers also stay as ints."""
     labelled = {entry.column for entry in manifest.classes}
     real = [column for column in manifest.stored if column.name in labelled - _integer_columns(needed, manifest)]
     kept = {column.name: kept_name(column.name, column.name) for column in real}
@@ -48,8 +47,7 @@ def _integer_columns(needed: Mapping[str, Column], manifest: Manifest) -> set[st
 
 
 async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
-    """Returns the id of a dataset's copy with converted dtypes, if an earlier session made it. Its name, by which it is found, names the
-    original."""
+    """Returns the id of a dataset's copy with converted dtypes, if a session made it before. Its name, the lookup key, names the original."""
     try:
         dataset, stored = await data.get_dataset(plan.name)
     except NotFound:

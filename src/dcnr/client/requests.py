@@ -133,7 +133,7 @@ class Requests:
         return next(iter((await self.expect(m.GetStatus(mirrored=part), m.Status)).mirror), None)
 
     async def recall(self, session: str, objects: Sequence[str]) -> int:
-        """Ask PNodes to upload a session's VNode states with these hashes to the store again. Returns how many were asked; does not wait."""
+        """Ask PNodes to upload a session's VNode states (by hash) to the store again. Returns how many were asked; does not wait."""
         message = m.RecallStates(session=SessionId(session), objects=tuple(map(Sha256, objects)))
         return (await self.expect(message, m.Recalling)).pnodes
 

@@ -187,7 +187,7 @@ def remembered(folder: HomeFolder) -> SavedCommunity | None:
 
 
 class Membership:
-    """A PNode's membership in a community: its credentials, and its admission, which it gets from the first orchestrator that it reaches."""
+    """A PNode's membership in a community: its credentials, and its admission from the first orchestrator that it reaches."""
 
     def __init__(
         self,

@@ -201,7 +201,7 @@ class PNodeProcess:
         )
 
     async def _measure_contributing_class(self) -> None:
-        """Measures the numeric class of the data-parallel worker process, for the capabilities. It equals the PNode's only at one thread."""
+        """Adds the data-parallel worker process's numeric class to the capabilities. It equals the PNode's only at one thread."""
         loop = asyncio.get_running_loop()
         outcome: asyncio.Future[object] = loop.create_future()
         worker = self._data_parallel_worker()

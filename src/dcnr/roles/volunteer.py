@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 _NARRATE_S = 2.0
 """Interval at which a PNode checks whether its status line has changed."""
 _ASK_S = 20.0
-"""Interval at which an idle PNode polls an orchestrator's status, and its dashboard the validated work. There may be thousands of PNodes."""
+"""Poll interval of an idle PNode for the orchestrator's status, and of its dashboard for validated work. There may be thousands."""
 _MEMORY_LEAST = 1 << 20
 
 
 class Narrator:
-    """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` does that for each machine of its group."""
+    """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` tells each machine of its group."""
 
     def __init__(
         self,

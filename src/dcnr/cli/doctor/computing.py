@@ -32,9 +32,9 @@ class CoreReport:
 
     rounds: int
     kernels: dict[str, str]
-    """Hash of each kernel's first result, by kernel name."""
+    """Hash of each torch kernel's first result in the stress test, by kernel name, for comparison with the other cores."""
     changed: dict[str, int] = field(default_factory=dict)
-    """Number of later results that differed from the first, by kernel name."""
+    """How often each kernel's result in the stress test differed from its first one on this core; any count means a fault."""
     memory_bytes: int
     memory_changed: int
     """Number of times that a block of memory was read back with other bytes than were written."""
@@ -43,13 +43,13 @@ class CoreReport:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StressResult:
     results: int
-    """Number of results that were compared."""
+    """Number of kernel results that the hardware stress test has computed and compared, on all cores together."""
     memory_bytes: int
     faults: tuple[str, ...]
 
 
 def judge(workers: Sequence[CoreReport]) -> StressResult:
-    """Compare each result with the later ones, and those of the cores with each other."""
+    """Combines the stress test's reports of all cores, and lists as faults all results that varied on a core or between cores."""
     faults = []
     for number, worker in enumerate(workers, 1):
         faults += [
@@ -71,7 +71,7 @@ def judge(workers: Sequence[CoreReport]) -> StressResult:
 
 
 def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
-    """Compute on ``cores`` for ``seconds``, and check at most half of ``memory_bytes``. Raises :class:`ComputeError`."""
+    """Stress-test ``cores`` cores and up to half of ``memory_bytes`` for ``seconds``, to find faults. Raises :class:`ComputeError`."""
     share = int(memory_bytes * _MEMORY_SHARE / cores)
     environment = os.environ | ({} if can_fork() else variables(1, portable=False))
     with FORK_SERVERS.hold(), tempfile.TemporaryFile() as stderr:

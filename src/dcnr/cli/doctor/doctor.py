@@ -128,7 +128,7 @@ def check_store(url: str) -> Check:
 
 
 def check_network(given: str | None) -> Iterator[Check]:
-    """Check whether the network answers and whether its clock agrees with ours. Yields nothing if no network is given."""
+    """Checks the network's response, clock and PNode pairs. Not answering is only an error if it is given, or run by `dcnr up` here."""
     from dcnr.system import clock
 
     try:

@@ -61,7 +61,7 @@ def compare(here: dict[str, Any], there: dict[str, Any]) -> dict[str, Any]:
 
 
 def cpu() -> dict[str, str]:
-    """The CPU's name, or only its architecture if the operating system does not know the name."""
+    """Returns facts about the CPU: its architecture and, where Linux reports them, vendor, family, model and vector instructions."""
     facts = {"architecture": platform.machine()}
     information = Path("/proc/cpuinfo")
     lines = information.read_text().partition("\n\n")[0].splitlines() if information.exists() else []

@@ -39,7 +39,7 @@ NOBODY = PeerId("")
 
 
 class Rerun:
-    """Recomputes the pipeline-parallel step of a piece of evidence, by driving a host with the recorded inputs."""
+    """Recomputes a pipeline stage's step from the evidence of a failed audit, by running the PNode's code on the recorded inputs."""
 
     def __init__(self, evidence: Evidence, objects: Mapping[Sha256, bytes]) -> None:
         from dcnr.compute.backend import TorchBackend
@@ -86,7 +86,7 @@ class Rerun:
         )
 
     def run(self) -> Account:
-        """Computes the step and returns its account. Raises :class:`ComputeError` if the evidence does not suffice."""
+        """Recomputes the step, and returns the hashes and losses that a PNode signs. Raises :class:`ComputeError` for missing inputs."""
         for microbatch in range(self._microbatches):
             self._begin(microbatch)
             while self._out or self._host.has_job():
@@ -100,7 +100,7 @@ class Rerun:
         return self._computed
 
     def _begin(self, microbatch: int) -> None:
-        """Give the host what it had received for a microbatch."""
+        """Feeds the recomputing pipeline stage the examples and tensors that the accused PNode had received for a microbatch."""
         self._microbatch = microbatch
         account = self._account
         common: dict[str, Any] = {
@@ -168,7 +168,7 @@ class Rerun:
 
 
 def differences(claimed: Account, computed: Account, network: Network) -> list[str]:
-    """Describes each result in which two accounts differ. Raises :class:`ComputeError` if they cover different VNodes."""
+    """Lists a PNode's signed results of a step that differ when recomputed. Raises :class:`ComputeError` if they cover other VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
         raise ComputeError("the evidence names other VNodes than the PNode has signed")
     wrong = [f"the weights of VNode {v}" for v, sha256 in computed.after.items() if claimed.after.get(v) != sha256]
@@ -189,7 +189,7 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
-    """Samples the tokens of a response again. Returns this machine's serving class and, if it is the replica's, the tokens."""
+    """Regenerates a disputed inference response. Returns this machine's numeric class for inference and, if it matches, the tokens."""
     from dcnr.compute import environment
 
     environment.prepare(threads)

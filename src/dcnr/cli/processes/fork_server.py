@@ -164,7 +164,7 @@ def _serve() -> tuple[_ForkRequest, socket.socket]:
 
 
 def _is_closed(control: socket.socket) -> bool:
-    """Whether the requester has closed its socket. Peeking suffices, because it sends nothing more before it has a reply."""
+    """Whether the process that asked for a fork has closed its socket. Peeking suffices, because it sends nothing before the reply."""
     try:
         return not control.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:

@@ -61,7 +61,7 @@ def run_child(
 
 
 def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[str]) -> None:
-    """Kills the child if it stays idle, since its compute time is unknown. It may wait for examples as long as a transfer takes."""
+    """Kills a recomputing child process that uses no CPU for longer than a transfer of examples may take. A fixed deadline is unknown."""
     limits = replace(
         LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
     )

@@ -56,7 +56,7 @@ def _entries(entries: tuple[str, ...] | None, me: str) -> Iterable[str]:
 
 
 def _settings(charter: Charter) -> dict[str, str]:
-    """The settings that are not lists, in words."""
+    """Formats a charter's scalar settings and limits for display, by label."""
     expires = None if charter.expires is None else datetime.datetime.fromtimestamp(charter.expires, datetime.UTC)
     return {
         "name": charter.name,

@@ -35,7 +35,7 @@ class Terminal:
             import readline  # noqa: F401
 
     def talk(self) -> None:
-        """Responds to messages until the input ends or Ctrl-C is pressed twice."""
+        """Runs the chat: reads the user's messages and prints the responses, until the input ends or Ctrl-C is pressed twice."""
         interrupted = False
         while True:
             try:

@@ -1,4 +1,4 @@
-"""The credit of PNodes: as a table, and checked from an exported file (``dcnr nodes --credit --export``)."""
+"""Credit, the validated work (FLOPs) of each PNode: printed as a table, and checked from a file of ``dcnr nodes --credit --export``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def print_credits(credits: Iterable[Credit]) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifiedCredit:
-    """Credit recomputed from an exported ledger whose signatures are valid. ``entries``: the number of signed entries."""
+    """Each PNode's validated work, recomputed from an exported ledger whose signatures are valid. ``entries``: the ledger's length."""
 
     community: str
     entries: int
@@ -46,7 +46,7 @@ def read_export(content: bytes) -> Any:
 
 
 def check_export(value: Any) -> VerifiedCredit:
-    """Check all signatures, and compute the credit again. Raises :class:`ProtocolError` if something was changed or left out."""
+    """Verify an exported ledger, and recompute each PNode's validated work. Raises :class:`ProtocolError` if it was changed or has gaps."""
     try:
         name, signed, charters = str(value["community"]), list(value["ledger"]), list(value["charters"])
     except (KeyError, TypeError) as error:

@@ -122,7 +122,7 @@ class BarView(SessionView):
 
 
 def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> SessionView:
-    """Choose the view that suits standard output."""
+    """Returns the renderer of a session's events: JSON lines if asked for, a progress bar on a terminal, else plain lines."""
     if json:
         return JsonView()
     lines = EventLines(nodes)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> dict[str, Any]:
-    """The complete analysis as one JSON document."""
+    """Returns the output of ``dcnr model analyze --json``: parameters, FLOPs and memory, in total and per VNode, and bytes per edge."""
     edges = network.definition.edges
     return {
         "network": network.id,

@@ -19,7 +19,7 @@ from dcnr.system.tensorboard import EventFile
 
 @contextmanager
 def _writing(path: Path) -> Iterator[None]:
-    """Turn errors of the file system into one clear error."""
+    """Turns an ``OSError`` in the block into :class:`Unavailable`, which says that this path of ``--log-dir`` cannot be written."""
     try:
         yield
     except OSError as error:
@@ -50,11 +50,11 @@ class EventRecorder:
         self._folder = folder
         self._path = folder / f"{session}.jsonl"
         self.last_step = 0
-        """Step of the newest ``step_done`` in the file."""
+        """Newest training step that the ``--log-dir`` file had when it was opened; following resumes after it."""
         self._last: dict[str, Any] = {}
-        """Fields of the newest event in the file."""
+        """The last event in the ``--log-dir`` file, kept so that a session's final event is not written twice."""
         self._placed = 0
-        """Index in the session's log of the newest ``placed`` event in the file."""
+        """Session log index of the newest ``placed`` event in the ``--log-dir`` file, so that no placement is written twice."""
         self._meter = Meter(0)
         # Created with the first number, so that following an ended session adds no file.
         self._scalars: EventFile | None = None
@@ -72,7 +72,7 @@ class EventRecorder:
                 raise
 
     def _read(self) -> None:
-        """Find where to continue, and remove an incomplete last line."""
+        """Scans the existing ``--log-dir`` file for its newest step and placement, and removes an incomplete last line."""
         self._lines.seek(0)
         whole = 0
         for number, line in enumerate(self._lines, start=1):
@@ -103,13 +103,13 @@ class EventRecorder:
             self._scalars.close()
 
     def record(self, events: Iterable[SessionEvent]) -> Iterator[SessionEvent]:
-        """Yield the same events, each after it has been written."""
+        """Passes a session's events through, writing each to the ``--log-dir`` files first."""
         for event in events:
             self.add(event)
             yield event
 
     def add(self, event: SessionEvent) -> None:
-        """Write one event. Raises :class:`Unavailable` where that fails."""
+        """Writes a session's event to the ``--log-dir`` files, unless they have it. Raises :class:`Unavailable` if that fails."""
         values = {"event": event.kind, **event.data()}
         # A new follower first receives the current placement and, if the session has ended, its end. Both may be in the file.
         if event.kind in LAST_KINDS and values == self._last:

@@ -36,7 +36,7 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
 
 
 def audit_facts(info: SessionInfo) -> dict[str, Any]:
-    """Returns a session's audit coverage, and the probability of having caught a PNode that lies in 10 % or 1 % of its intervals."""
+    """Returns a session's audit coverage, and the chance of catching a PNode that cheats in 10 % or 1 % of its auditable step ranges."""
     from dcnr.trust.ledger import detection_probability
 
     intervals, audited = (

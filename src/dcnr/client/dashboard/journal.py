@@ -138,7 +138,7 @@ class Journal:
 
 
 def _update_incident(incident: _Incident, event: e.SessionEvent) -> None:
-    """Updates the report of a lost PNode with an event of its session. It only says "nothing was lost" once the interrupted step is done."""
+    """Updates the report of a lost PNode with an event of its session. It says "nothing was lost" only after the interrupted step."""
     match event:
         case e.VNodeMoved() if event.source == incident.peer != event.target:
             incident.moved[event.target] += 1

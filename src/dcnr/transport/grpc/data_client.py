@@ -107,8 +107,7 @@ class DataClient:
     async def get_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
-        """Download a session's VNode state by hash, from the PNode at ``address``, or else from the store (by presigned URL if possible,
-        otherwise through the data service). Raises :class:`CorruptObject`."""
+        """Download a VNode's state from the store (directly if possible) or the PNode at ``address``. Raises :class:`CorruptObject`."""
         download = _PartialDownload(key=object_key(session, sha256), sha256=sha256, token=token)
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key

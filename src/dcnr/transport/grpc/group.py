@@ -49,7 +49,7 @@ class GroupCredentials:
 
 
 class Leader:
-    """gRPC server of the PNode that leads a group of machines: accepts those of ``own``'s numeric class, and reports them to ``changed``."""
+    """gRPC server of a PNode that leads a group of machines: accepts those of ``own``'s numeric class, and reports them to ``changed``."""
 
     def __init__(
         self, secret: GroupCredentials, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]
@@ -171,8 +171,8 @@ def lend(
     accepted: Callable[[], None],
     idle: Callable[[str], None] = lambda reason: None,
 ) -> None:
-    """Offer this machine to a group's leader, and compute its calls with ``part`` until it is lost. ``own.gflops`` is for all threads.
-    ``idle`` gets each :meth:`Leader.note`. Raises :class:`Refused` if the leader will never accept it, and otherwise :class:`Unreachable`."""
+    """Offer this machine to a group's leader, and serve ``part`` until it is lost. ``own.gflops`` is for all threads. ``idle`` gets each
+    :meth:`Leader.note`. Raises :class:`Refused` if the leader will never accept it, and otherwise :class:`Unreachable`."""
 
     def answer(pieces: Iterator[GroupPiece], context: Any) -> Iterator[GroupPiece]:
         done = outcome(part, 0, _parcel(pieces))
@@ -232,7 +232,7 @@ def _pieces(parcel: Parcel) -> Iterator[GroupPiece]:
 
 
 def _parcel(pieces: Iterable[GroupPiece]) -> Parcel:
-    """Reassemble a group call's header and buffers from its messages. Raises :class:`ComputeError` if they report a failure or end early."""
+    """Reassemble a group call's header and buffers from its messages. Raises :class:`ComputeError` for a failure or an early end."""
     rest = iter(pieces)
     first = next(rest, GroupPiece(failure="the call has ended early"))
     if first.failure:

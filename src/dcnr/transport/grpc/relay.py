@@ -201,7 +201,7 @@ class Relay:
             self._open.discard(connection)
 
     async def _copy(self, connection: _RelayedConnection, source: Any, target: Any) -> None:
-        """Copy one direction until the calls have ended: a read must not be canceled (:func:`~dcnr.transport.grpc.transport.read`)."""
+        """Relay one direction until the calls have ended: a read must not be canceled (:func:`~dcnr.transport.grpc.transport.read`)."""
         try:
             while (data := await source.read()) is not transport.EOF:
                 connection.moved = True  # It may have to wait for longer than an idle connection is kept.
