@@ -28,7 +28,7 @@ class AntiEntropy:
     ) -> None:
         self._me = record.peer
         self._name = record.incarnation.nonce
-        """Id of this orchestrator's view, which changes when the process restarts."""
+        """Id of this orchestrator's membership table. It changes at a restart, which tells others that its change numbers begin anew."""
         self._view = view
         self._contacts = contacts
         self._probing = probing
@@ -36,9 +36,10 @@ class AntiEntropy:
         self._rng = rng
         self._rounds = 0
         self._seen: dict[PeerId, tuple[str, int]] = {}
-        """For each other orchestrator the name of its view, and the number of the last change that is known here."""
+        """Sync cursor per other orchestrator: the id of its membership table, and the number of its last change that was seen here."""
         self._missing: dict[PeerId, tuple[PeerId, int]] = {}
-        """Peers whose newest records are missing, the orchestrator that has them, and the round in which it is asked."""
+        """Per peer whose newest signed record this orchestrator lacks: the orchestrator to fetch it from, and the gossip round in which to
+        ask."""
 
     def run_round(self) -> None:
         self._rounds += 1
@@ -101,7 +102,7 @@ class AntiEntropy:
             self._missing.pop(who, None)
 
     def refresh(self, now: Instant) -> None:
-        """Ask for newer records of the peers without a link that have not brought one."""
+        """Schedule fetching, from a random other orchestrator, the records of peers that are not linked here and are overdue for renewal."""
         others = list(self._contacts.orchestrators)
         for known in self._view if others else ():
             stale = not known.gone and now - known.born > 1.25 * self._limits.record_renewal_s
@@ -110,6 +111,6 @@ class AntiEntropy:
 
 
 def _is_rival(known: ViewEntry, version: m.PeerVersion) -> bool:
-    """Whether this is the record of another process with the same key."""
+    """Whether ``version`` shows an unreported second process with the same key and boot counter as the peer ``known``: a copied home."""
     here = known.record.incarnation
     return here.boot == version.boot and not any(nonce.startswith(version.nonce) for nonce in (here.nonce, known.rival))

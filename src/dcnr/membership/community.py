@@ -102,13 +102,13 @@ class Community:
         self.verify = verify
         self.blocked: frozenset[PeerId] = frozenset()
         self.revoked: frozenset[str] = frozenset()
-        """Invites whose members are excluded."""
+        """Ids of the community's invites that were revoked so that everybody who joined by them is excluded."""
         self.closed: frozenset[str] = frozenset()
         """Invites by which nobody can join any more."""
         self.decisions = 0
-        """Number of decisions about exclusions that were applied here. Only orchestrators read them."""
+        """Number of entries of the store's log of exclusions and revoked invites that this orchestrator has applied: its read position."""
         self.changes = 0
-        """Counts changes of the charter and of the exclusions."""
+        """Counter that grows whenever the community's charter or exclusions change, so that readers notice and refresh what they derived."""
         self.operator: str | None = None
         """On a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
 
@@ -237,7 +237,8 @@ class Community:
         return ""
 
     def commands(self, authority: Iterable[m.Signed], session: str, epoch: int) -> str:
-        """The key of the orchestrator that has signed the ``Acquire`` entry of this epoch; '' = none of the charter has."""
+        """Returns the key of the orchestrator that proves by a signed ``Acquire`` entry to own a session in ``epoch``; '' = none in the
+        charter."""
         for signed in authority:
             if signed.key.hex() in self.charter.orchestrators and is_signed(signed, ENTRY, self.verify):
                 try:

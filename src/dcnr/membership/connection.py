@@ -23,9 +23,9 @@ class _Unacked:
     end: int
     at: Instant
     delivered: int
-    """Bytes that were known to have arrived when the chunk was sent."""
+    """Total bytes that the peer had acknowledged when this chunk was sent: the start of a bandwidth sample, as in BBR."""
     delivered_at: Instant
-    """Time at which ``delivered`` was last updated before the chunk was sent."""
+    """Time of the last acknowledgment before this chunk was sent, or of the end of an idle period: the start of a bandwidth sample."""
 
 
 class ConnectionState:
@@ -37,9 +37,9 @@ class ConnectionState:
         self.window_bytes = limits.connection_window_least_bytes
         """The send window: most bytes in flight."""
         self.bytes_per_s = 0.0
-        """The last measured speed; 0 = not measured yet."""
+        """Estimated send bandwidth of the connection, from acknowledgments: it rises at once and falls slowly; 0 = not measured yet."""
         self.saturated = False
-        """Whether chunks have queued at about the measured speed. Until then, ``bytes_per_s`` is only a lower bound."""
+        """Whether this connection was ever the bottleneck: data queued at about the measured speed. Until then that is only a lower bound."""
         self.round_trip_s = 0.0
         """The shortest measured round trip; 0 = none yet."""
         self._limits = limits
@@ -51,9 +51,9 @@ class ConnectionState:
         self._delivered_at = now
         self._unacked: deque[_Unacked] = deque()
         self._full_at = -1
-        """Bytes that had been sent when the window was last full."""
+        """Total bytes sent on the connection when its send window was last full. Only samples up to there may lower the bandwidth estimate."""
         self._waited = 0
-        """Surplus of recent chunks with a queueing delay over those without one."""
+        """Score for detecting a saturated connection: +1 per acknowledgment that shows a queueing delay, -1 per other one, never below 0."""
         self._ping = 0
         self._pinged_at = Instant(now - limits.round_trip_interval_s)
 
@@ -98,7 +98,7 @@ class ConnectionState:
 
     @property
     def piece_bytes(self) -> int:
-        """Size of a piece: small compared with the window, so that urgent messages do not wait long."""
+        """Size of the chunks in which large messages are sent: small compared with the send window, so that urgent ones do not wait long."""
         if not self.peer_acks:
             return self._limits.chunk_bytes
         return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)
@@ -128,7 +128,7 @@ class ConnectionState:
         return True
 
     def lost(self, size: int) -> None:
-        """Record that ``size`` bytes will never be acknowledged. They say nothing of the speed."""
+        """Remove ``size`` bytes that the peer will never acknowledge from the bytes in flight, without affecting the bandwidth estimate."""
         if size > 0:
             self._sent = max(self._sent - size, self._delivered)
             self._unacked.clear()

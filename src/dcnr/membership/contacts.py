@@ -27,7 +27,7 @@ MANY_ATTEMPTS = 50
 
 @dataclass(slots=True, kw_only=True)
 class Contact:
-    """A peer to which there is a link."""
+    """The gossip's state for one directly connected peer: its liveness, its rate limit, and whether it has our current record."""
 
     orchestrates: bool
     host: str
@@ -35,17 +35,17 @@ class Contact:
     since: Instant
     heard_at: Instant
     known: ViewEntry | None
-    """The peer's entry in the view, with its signed record."""
+    """The connected peer's entry in the membership table, with its signed record; ``None`` = no record is known yet."""
     unanswered: int = 0
     """Number of consecutive probes that the peer has not answered."""
     to_confirm: int = 0
-    """Sequence of our record that this orchestrator has not confirmed; 0 = none."""
+    """Sequence number of this process's peer record that the linked orchestrator has not acknowledged yet, so it is resent; 0 = none."""
     resends: int = 0
-    """Number of times that our record was sent again without a confirmation."""
+    """Times that this process has resent its peer record to the linked orchestrator without an acknowledgment, for the backoff."""
     resend_in: int = 0
-    """Gossip rounds until our record is sent again."""
+    """Gossip rounds until this process resends its unacknowledged peer record to the linked orchestrator."""
     refuted: int = 0
-    """The round in which the peer was last asked to refute its death."""
+    """Gossip round in which this linked peer, which counts as dead, was last asked for a newer record. It is asked once per round."""
     allowance: TokenBucket
 
 
@@ -78,7 +78,7 @@ class Contacts(dict[PeerId, Contact]):
         self._attempts: dict[str, _Attempts] = {}
         """Dial attempts and their backoff, by peer id or address."""
         self._excluded: dict[PeerId, Instant] = {}
-        """Peers that have flooded this one, and until when they get no link."""
+        """Peers that exceeded this process's gossip rate limit, each with the time until which its links are refused."""
 
     def up(self, now: Instant, event: LinkUp, known: ViewEntry | None) -> Contact | None:
         """Add the peer of a new link. Returns ``None``, and closes the link, if the peer is banned for flooding."""
@@ -134,7 +134,8 @@ class Contacts(dict[PeerId, Contact]):
         return peer not in self and (attempts is None or attempts.next_at <= now)
 
     def dial(self, now: Instant, candidate: DialTarget) -> bool:
-        """Try to open a link, after a pause that grows with the number of attempts. Returns whether it is tried."""
+        """Dial a peer, unless it is linked already or its backoff, which grows with each attempt, is not over. Returns whether it was
+        dialed."""
         # A PNode registers at an orchestrator first, which its driver does if the peer is not named.
         registers = candidate.role == ORCHESTRATOR and not self._orchestrates
         key = candidate.peer or "".join(candidate.addresses[:1])

@@ -53,11 +53,11 @@ MESSAGES = (
 FIND_RECORDS_MOST = 6
 """Most records in the answer to :class:`~dcnr.protocol.gossip.FindPeers`."""
 NEW_ROUNDS = 12
-"""Rounds after its start in which a peer asks for others every round. Later it asks at this interval, only for missing orchestrators."""
+"""Gossip rounds after its start in which a peer asks for other peers every round; later, the interval for seeking missing orchestrators."""
 REFRESH_ROUNDS = 150
 """Rounds between a PNode's routine requests for new peers, without which its view would expire."""
 RENEWED_S = 20.0
-"""Largest age of the own record that is sent on a new link to an orchestrator."""
+"""Age above which a peer signs a new record of itself when it links to an orchestrator, which may have taken it for dead."""
 LOOKUPS_MOST = 16
 """Most concurrent peer lookups: enough for all orchestrators of a charter, and others."""
 REMEMBER_ROUNDS = 5
@@ -76,7 +76,7 @@ class Presence:
     """The first signed peer record of the process."""
     signer: Signer
     remembered: bytes | None
-    """The content of :data:`~dcnr.membership.discovery.REMEMBERED` in its home."""
+    """Content of the home's ``peers.json``: the peers that this process knew before its restart, to dial them; ``None`` = no such file."""
 
 
 class Gossip:
@@ -114,7 +114,7 @@ class Gossip:
         self._signed_at = Instant(0.0)
         self._community = community
         self._changes = -1
-        """Value of ``Community.changes`` for which ``_keys``, the keys of the orchestrators, were read."""
+        """The community's change counter when the gossip last applied its charter and exclusions; a difference triggers that again."""
         self._keys: frozenset[str] = frozenset()
         self._orchestrators: dict[PeerId, ViewEntry] = {}
         """The known orchestrators that the charter names. They are dialed forever, even if they seem to be dead."""
@@ -144,7 +144,7 @@ class Gossip:
         """Nonce of the other process with our key that was last reported."""
         self._remembered: tuple[DialTarget, ...] = ()
         self._remembered_at = 0, 0
-        """Number of changes of the view, and number of links, when the peers saved in the home were last checked."""
+        """Change counter of the membership table, and number of links, when ``peers.json`` was last checked. If equal, it needs no update."""
         self._round_at: Instant | None = None
         self._rounds = 0
 
@@ -262,7 +262,7 @@ class Gossip:
                 contacts.dial(now, _candidate(known))
 
     def _is_free(self, now: Instant, known: ViewEntry) -> bool:
-        """Whether a PNode can be dialled as a neighbour. What only other PNodes say of it counts if there is no orchestrator."""
+        """Whether a known PNode may be dialed as a gossip neighbor now. Unverified addresses only count while no orchestrator is linked."""
         record = known.record
         usable = not known.gone and record.role != ORCHESTRATOR and bool(record.addresses)
         trusted = self._is_confirmed(known) or not self._contacts.orchestrators
@@ -288,7 +288,7 @@ class Gossip:
         return contact
 
     def _request_refutation(self, peer: PeerId, contact: Contact) -> None:
-        """If a peer that speaks counts as dead, ask for a newer record. Its message may just have brought one."""
+        """On an orchestrator: if a message came from a peer that still counts as dead, ask it for a newer signed record, which revives it."""
         known = self.view.get(peer) if self.orchestrates and contact.refuted < self._rounds else None
         if known is not None and known.gone:
             self._confirm(peer, contact, known)
@@ -415,14 +415,15 @@ class Gossip:
             self._contacts.send(peer, m.PeerRecords(records=records, target=target))
 
     def _is_confirmed(self, known: ViewEntry) -> bool:
-        """Whether others can be told to connect to a peer: its addresses are its own."""
+        """Whether a peer's addresses are verified to be its own, so that gossip may pass them on without directing anybody to a third
+        party."""
         record = known.record
         return (
             known.confirmed or self._is_chartered(known) or set(record.addresses) <= set(self._registered(record.peer))
         )
 
     def _is_valid(self, now: Instant, known: ViewEntry) -> bool:
-        """Whether a record is passed on. Those of orchestrators do not expire, so that they can be found after any time."""
+        """Whether a peer record has not expired, so that gossip may accept and forward it. Those of the charter's orchestrators never do."""
         return now - known.born <= self._limits.record_lifetime_s or self._is_chartered(known)
 
     def _find(self, now: Instant, peer: PeerId, target: str) -> None:
@@ -534,7 +535,7 @@ class Gossip:
                 self._send_record(now, peer, contact)
 
     def _send_record(self, now: Instant, peer: PeerId, contact: Contact) -> None:
-        """Send our record. An orchestrator has to confirm it."""
+        """Send this process's signed peer record to a linked peer. To an orchestrator, it is resent until that acknowledges it."""
         if contact.orchestrates:
             contact.to_confirm = self._record.sequence
             contact.resends = contact.resend_in = 0

@@ -23,7 +23,7 @@ from dcnr.trust.signatures import sign as sign
 TLS_NAME = "dcnr"
 """The subject of all TLS certificates. Peers are recognised by their keys and the hashes of their certificates, not by names."""
 RECORD_BYTES = 4096
-"""Largest record: eight long addresses fit."""
+"""Size limit of a peer's signed record of itself, in bytes: eight long addresses fit."""
 RECORD = "record"
 """Domain separation tag for the signature of a :class:`PeerRecord`."""
 

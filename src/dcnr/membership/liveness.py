@@ -23,7 +23,7 @@ class Pulse:
     heard_at: Instant
     down_since: Instant | None = None
     usual_s: float = 0.0
-    """The longest recent gap between two messages of the peer. A slow connection has longer ones."""
+    """Longest recent gap between two messages of the peer, decaying. The failure timeout grows with it, to tolerate slow connections."""
 
     def heard(self, now: Instant, limits: Limits) -> None:
         """Record a message from the peer, and update the usual gap."""
@@ -38,7 +38,7 @@ class Pulse:
         return min(max(limits.red_after_s, limits.silence_factor * self.usual_s), limits.red_most_s)
 
     def colour(self, now: Instant, limits: Limits) -> Colour:
-        """The colour of a peer. Red = lost: it was silent for too long, or its link was closed and not opened again."""
+        """Returns a peer's liveness: green, yellow (late, or link down) or red (lost: silent for too long, or its link stayed closed)."""
         silent_s = now - self.heard_at
         if silent_s > self._patience_s(limits):
             return Colour.RED
@@ -49,14 +49,14 @@ class Pulse:
         return Colour.GREEN
 
     def deadline(self, limits: Limits) -> Instant:
-        """The time just after the peer turns red if no message arrives."""
+        """Returns the time just after which the peer counts as lost if no message arrives, for setting a timer."""
         red = self.heard_at + self._patience_s(limits)
         if self.down_since is not None:
             red = min(red, self.down_since + limits.link_grace_s)
         return Instant(red + 0.001)
 
     def shift(self, gap_s: float, now: Instant) -> None:
-        """Move all times by ``gap_s``, for which the observer was paused, but not beyond ``now``: some may be from after the pause."""
+        """Discount a pause of ``gap_s`` of this process from the peer's silence, by moving its timestamps forward, but not beyond ``now``."""
         self.heard_at = min(Instant(self.heard_at + gap_s), now)
         if self.down_since is not None:
             self.down_since = min(Instant(self.down_since + gap_s), now)

@@ -8,7 +8,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.view import ViewEntry, place_of
 
 CLOSEST = 8
-"""A lookup ends when this many of the closest reachable peers have answered."""
+"""Kademlia's k: a search for a peer gives up once this many reachable peers with the ids closest to the target have answered."""
 AT_ONCE = 3
 """Number of peers that a lookup queries in parallel."""
 PATIENCE_ROUNDS = 4
@@ -24,7 +24,7 @@ class Lookup:
         self._place = place_of(target)
         self._peers: dict[PeerId, ViewEntry] = {}
         self._asked: dict[PeerId, int] = {}
-        """The round in which each peer was first queried."""
+        """Gossip round in which this Kademlia lookup first queried each peer, to time out those that do not answer."""
         self._answered: set[PeerId] = set()
         self._out_of_reach: set[PeerId] = set()
         self._add(known)

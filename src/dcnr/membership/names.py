@@ -81,7 +81,7 @@ class Names:
         return f"{name} ({peer[:12]})" if self._ids or self._counts[name] > 1 else name
 
     def in_text(self, text: str) -> str:
-        """The text with names in place of ids."""
+        """Returns a message with the PNode ids in it replaced by display names, except within backquoted commands."""
         return _IN_TEXT.sub(lambda match: match[0] if match[0][0] == "`" else self.of(match[0]), text)
 
     def unknown_in(self, text: str) -> set[str]:

@@ -26,7 +26,7 @@ PATIENCE = 3
 HELPERS = 3
 """Number of peers that are asked at a time for an indirect probe."""
 PROBES_MOST = 32
-"""Most probes of suspects in a round, plus one for every 50 peers: 3 KB/s. If half of the community is unreachable, verdicts take longer."""
+"""Budget of probes for suspected peers per round, plus one per 50 peers: 3 KB/s. If half are unreachable, declaring them dead is slower."""
 NEWS_S = 30.0
 """Largest age of a record that answers an indirect probe: an older one predates the suspicion."""
 ASKED_MOST = 50
@@ -48,7 +48,7 @@ class Probing:
     ) -> None:
         self.suspicions = Suspicions()
         self.claims = Suspicions()
-        """Peers that only others say are alive. They do not count as alive before they answer."""
+        """Unknown or dead peers whose records third parties have brought. They are probed, and only count as alive once they answer."""
         self.health = Health()
         self._orchestrates = orchestrates
         self._view = view
@@ -57,15 +57,16 @@ class Probing:
         self._limits = limits
         self._rng = rng
         self._probed: dict[PeerId, Instant] = {}
-        """Probes without an answer yet."""
+        """Linked peers that have not answered the failure detector's last probe yet, each with the time at which it was sent."""
         self._rotation: list[PeerId] = []
         """The peers that are probed next, from the end of the list."""
         self._indirect_probes: dict[PeerId, tuple[tuple[int, int], dict[PeerId, None]]] = {}
-        """Peers that others want this one to reach: the doubted record, and who has asked."""
+        """Per suspected peer that this PNode probes for others (SWIM): the (boot, sequence) of its doubted record, and who awaits a newer
+        one."""
         self._pause_rounds = 0
 
     def silent(self) -> int:
-        """Number of linked peers that do not answer."""
+        """Returns the number of linked peers that are suspected to be dead."""
         return sum(peer in self._contacts for peer in self.suspicions)
 
     # --- what happens ---------------------------------------------------------------------------------------
@@ -90,7 +91,8 @@ class Probing:
         self.health.worse()
 
     def learned(self, known: ViewEntry, *, proven: bool) -> list[PeerId]:
-        """Process a new record, which shows that its peer is alive if ``proven``. Returns the peers that have asked for it."""
+        """Clear the suspicion of a peer if its new record has ``proven`` it alive. Returns the peers that await this record by indirect
+        probes."""
         peer, order = known.record.peer, known.record.age_order
         suspicion = self.suspicions.get(peer) or self.claims.get(peer)
         if proven:
@@ -170,7 +172,7 @@ class Probing:
                 self.suspect(now, contact.known)
 
     def _examine(self, now: Instant) -> None:
-        """Ask others to reach the suspected peers, or come to a verdict."""
+        """Ask other peers to probe those that are suspected, and mark as dead those that have stayed silent for enough rounds."""
         if not self.suspicions and not self.claims:
             return
         contacts = self._contacts

@@ -68,13 +68,14 @@ def host_of(address: str) -> str:
 
 
 def leads_to(address: str, host: str) -> bool:
-    """Whether ``address`` cannot direct anybody to a third party, given that the peer is at ``host``."""
+    """Whether a peer seen at ``host`` may announce ``address``: it is on that host or via an orchestrator's relay, so it hits no third
+    party."""
     relayed = parse_relayed(address)
     return ":" not in relayed[0] if relayed else host_of(address) == host != ""
 
 
 def is_direct(addresses: Iterable[str]) -> bool:
-    """Whether everybody can connect to a peer with these addresses without a relay. Addresses behind those of relays are not confirmed."""
+    """Whether everybody can connect to a peer without a relay. Addresses that are listed after a relayed one are unconfirmed and ignored."""
     return any("/" not in address for address in takewhile(lambda a: parse_relayed(a) is None, addresses))
 
 
@@ -115,7 +116,7 @@ def join_address(host: str, port: int) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DialBackResult:
-    """The result of asking one peer to dial back."""
+    """Result of a NAT test in which this process asked another peer to connect back to it: the address seen, and which ports worked."""
 
     by: str
     """Address of the peer that was asked to dial back."""
@@ -123,7 +124,7 @@ class DialBackResult:
     seen: str
     """Our IP address as that peer sees it; empty if it was a loopback address, which nobody dials back."""
     near: str = ""
-    """The address of this machine's own interface for that connection."""
+    """This machine's local IP address on the connection to the peer that tested it. If that peer saw another one, there is NAT."""
     ports: Mapping[int, str] = field(default_factory=dict)
     """Result of the dial-back for each port: why it cannot be reached; '' = it can."""
     relays: tuple[str, ...] = ()
@@ -150,11 +151,11 @@ class ReachabilityFacts:
     configured: tuple[str, ...]
     """The configured listen addresses, which are announced if nobody could be asked to dial back."""
     only_confirmed: bool
-    """Whether configured addresses are otherwise withheld, as in a community, whose members could be directed to third parties. Without a
-    community they come last, because peers of the first release know no other addresses."""
+    """Whether a peer announces only addresses that a dial-back confirmed, if one was possible: in a community, others could be directed to
+    third parties. Without a community its configured ones follow, because peers of the first release know no others."""
     answers: tuple[DialBackResult, ...] = ()
     not_asked: str = ""
-    """Why nobody could be asked to dial back."""
+    """Why no other peer could be asked to test this one's reachability by connecting back to it, for the user."""
     mapping: PortMapping | None = None
     """Result of the UPnP port mapping; ``None`` = the router was not asked."""
     relays: tuple[str, ...] = ()
@@ -162,7 +163,7 @@ class ReachabilityFacts:
     names: Mapping[str, PeerId] = field(default_factory=dict)
     """Peer ids of the relays that are orchestrators, by address."""
     lost: Mapping[str, str] = field(default_factory=dict)
-    """Relays that do not work, and why."""
+    """Relays through which this peer failed to become reachable, each with the reason, for the user."""
 
     @property
     def direct(self) -> tuple[str, ...]:
@@ -180,7 +181,7 @@ class ReachabilityFacts:
 
     @property
     def refused(self) -> bool:
-        """Whether somebody has tried to connect, and nobody could."""
+        """Whether other peers tried to connect back to this one to test its reachability, and all failed, as behind NAT or a firewall."""
         return not self.direct and any(answer.ports for answer in self.answers)
 
     @property
@@ -269,7 +270,7 @@ def judge(facts: ReachabilityFacts) -> ReachabilityVerdict:
 
 
 def _obstacle(facts: ReachabilityFacts) -> tuple[str, str]:
-    """Why there is no direct connection, and what would help."""
+    """Returns why other peers cannot connect to this machine directly (firewall or NAT), and advice to its volunteer."""
     answer = next(a for a in facts.answers if a.ports)
     port, why = next(iter(answer.ports.items()))
     if answer.seen == answer.near:

@@ -27,7 +27,7 @@ class Node:
     local: bool = False
     """Whether the PNode registered from a loopback address."""
     knocking: bool = False
-    """Whether a probe of the PNode's port is running, or the next one is due soon."""
+    """Whether the orchestrator is probing the port of this unlinked local PNode, or soon will again. A refusal proves that it is dead."""
     gone: bool = False
     hung: str = ""
     """Why the PNode does not compute, from its newest heartbeat: a task hangs, or it is paused. Until that ends, it is not used again."""
@@ -42,9 +42,9 @@ class Node:
     home_problem: str = ""
     """Why the PNode cannot write to its home, from its newest heartbeat."""
     inventory_at: Instant = Instant(0.0)
-    """Earliest time at which the next inventory of the PNode's home is answered."""
+    """Earliest time at which the orchestrator checks the PNode's next list of stored files for what it may delete: a rate limit."""
     restart: tuple[int, Instant] = (0, Instant(0.0))
-    """Number of the newest reported restart of a worker process, and the earliest time for the next report."""
+    """Number of the PNode's last worker restart that the orchestrator emitted as an event, and the earliest time for another: a rate limit."""
     quarantine: str = ""
     """Why the PNode is quarantined and gets no work; '' = it is not."""
     memory_free_bytes: int = 0
@@ -104,7 +104,7 @@ class Roster(dict[PeerId, Node]):
         self.computed: dict[PeerId, float] = {}
         """FLOP that each PNode has computed in completed steps, for display. It outlasts restarts of the PNode."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
-        """Pairs of PNodes that have contradicted each other, and how long they are kept apart."""
+        """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes that could not reach each other, and until when others are preferred to one of the two."""
         self._distrusted: dict[PeerId, Instant] = {}
@@ -113,7 +113,7 @@ class Roster(dict[PeerId, Node]):
         self._lost_at: dict[PeerId, list[Instant]] = {}
         self._doubted: dict[PeerId, Instant] = {}
         self._usual_bytes_per_s = 0.0
-        """The median of the measured upload speeds; 0 = there is none."""
+        """Median measured upload speed of the PNodes, which is assumed for those that have sent nothing yet; 0 = none was measured."""
 
     # --- joining --------------------------------------------------------------------------------------------
 
@@ -248,7 +248,7 @@ class Roster(dict[PeerId, Node]):
             self._usual_bytes_per_s = speeds[len(speeds) // 2]
 
     def _leaves_machine(self, node: Node, to: PeerId) -> bool:
-        """Whether ``to`` is a PNode of another machine; '' = whether there is one."""
+        """Whether ``to`` is a usable PNode on another machine than ``node``; for ``to=''``, whether any PNode is."""
         others = [self[to]] if to in self else () if to else self.values()
         return any(other.usable and other.capabilities.hostname != node.capabilities.hostname for other in others)
 
@@ -295,7 +295,8 @@ class Roster(dict[PeerId, Node]):
                 node.updates = None
 
     def cede(self, session: SessionId) -> None:
-        """Count a session's memory as foreign, because another orchestrator commands it, until heartbeats say it is free."""
+        """Hand a session over to another orchestrator in the memory accounts: its reservations count as others' use until heartbeats say
+        more."""
         for node in self.values():
             node.foreign_bytes += node.reserved.pop(session, 0)
 

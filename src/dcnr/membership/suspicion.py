@@ -16,11 +16,11 @@ from dcnr.machine import Instant
 from dcnr.membership.view import ViewEntry, network_of
 
 ASKED_LEAST, ASKED_MOST = 2, 6
-"""Rounds of indirect probes before a verdict: with enough independent accusers, and without any."""
+"""Rounds of unanswered probes before a suspected peer counts as dead: if enough peers suspect it independently, and if none does."""
 ACCUSERS = 3
-"""Number of independent accusers that gives the earliest verdict."""
+"""Number of peers that must independently suspect a peer for it to be declared dead after the fewest probes."""
 OPEN_MOST = 8
-"""Most suspicions that one peer can raise at a time."""
+"""Most peers that one other peer may have reported as possibly dead at a time. Further reports of it open no new suspicion."""
 CLAIMS_MOST, CLAIMS_OF_NETWORK, CLAIMS_OF_PEER = 16, 4, 2
 """Most unknown peers that are examined at a time: in all, per subnet, and per peer that names them. Anybody can invent peers."""
 AGE_ERROR_S = 3.0
@@ -66,7 +66,7 @@ class Suspicions(dict[PeerId, Suspicion]):
     """The open suspicions by peer, in the order in which they are examined."""
 
     def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId) -> bool:
-        """Count an accuser; '' = this peer itself. Returns whether the suspicion is new."""
+        """Record that ``accuser`` ('' = this process) suspects the peer ``known`` to be dead. Returns whether that opened a new suspicion."""
         suspicion = self.get(known.record.peer)
         if suspicion is None:
             if accuser and sum(accuser in suspicion.accusers for suspicion in self.values()) >= OPEN_MOST:
@@ -78,7 +78,8 @@ class Suspicions(dict[PeerId, Suspicion]):
         return False
 
     def claim(self, now: Instant, known: ViewEntry, source: PeerId) -> None:
-        """Examine a peer that was unknown or dead, and of which others bring a record."""
+        """Queue an unknown or dead peer for probing, because ``source`` brought its record. Limited per source and subnet, against fake
+        peers."""
         if known.record.peer in self or len(self) >= CLAIMS_MOST:
             return
         network = network_of(known.record.addresses)

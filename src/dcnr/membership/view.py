@@ -73,7 +73,7 @@ class ViewEntry:
     gone_at: Instant | None = None
     """Time since which the peer counts as dead. A record that was signed later revives it."""
     change: int = 0
-    """Number of the view's last change that concerned this peer."""
+    """Value of the membership table's change counter when this peer's entry last changed, so that orchestrators exchange only newer ones."""
     rival: str = ""
     """Nonce of another process with the same key, about which both were notified."""
 
@@ -114,7 +114,7 @@ class View:
 
     def __init__(self, *, me: PeerId, community: Community, most: int, limits: Limits) -> None:
         self.changes = 0
-        """Number of changes of the view so far."""
+        """Change counter of the membership table. Orchestrators synchronize by asking each other for the changes after a number."""
         self._me = place_of(me)
         self._community = community
         self._most = most
@@ -133,7 +133,7 @@ class View:
         return self._peers.get(peer)
 
     def read(self, now: Instant, aged: m.AgedRecord) -> ViewEntry:
-        """Check a record that has arrived. Raises :class:`ProtocolError`."""
+        """Verify a peer record received by gossip, and return a table entry for it, without storing it. Raises :class:`ProtocolError`."""
         record = self._community.record(aged.record)
         limits = self._limits
         if len(record.addresses) > limits.addresses_most or any(
@@ -145,7 +145,7 @@ class View:
         return ViewEntry(signed=aged.record, record=record, place=place_of(record.peer), born=Instant(now - aged.age_s))
 
     def put(self, known: ViewEntry, *, direct: bool) -> RecordChange:
-        """Keep a record if it is newer than that of the same peer, and there is room. ``direct``: its peer has sent it."""
+        """Store a peer's record in the membership table if it is newer and there is room. ``direct``: it proves that the peer is alive now."""
         record = known.record
         old = self._peers.get(record.peer)
         if old is None:
@@ -176,7 +176,7 @@ class View:
         return RecordChange.CHANGED
 
     def touch(self, known: ViewEntry) -> None:
-        """Count a change, about which other orchestrators have to learn."""
+        """Mark a peer's entry in the membership table as changed, so that other orchestrators get it at their next synchronization."""
         self.changes += 1
         known.change = self.changes
         peer = known.record.peer
@@ -188,7 +188,8 @@ class View:
             self.touch(known)
 
     def changed_after(self, number: int, most: int) -> list[ViewEntry]:
-        """The peers that have changed since the change of that number, the oldest change first, at most so many."""
+        """Returns up to ``most`` entries of the membership table that changed after change ``number``, oldest first, for another
+        orchestrator."""
         changed: list[ViewEntry] = []
         for known in reversed(self._peers.values()):
             if known.change <= number:

@@ -39,7 +39,7 @@ _NO_LINKS = frozenset({errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSY
 _WRITE_BYTES = 512 << 10
 """Size of the write buffer in which the chunks of a new object are collected."""
 _HASH_BYTES = 64 << 20
-"""Bytes of an object that one call in a thread hashes: 0.2 s at 300 MB/s."""
+"""Bytes of a stored object that are hashed per call in a worker thread, so that none delays the process's exit: 0.2 s at 300 MB/s."""
 _ATTEMPTS = 10
 """Attempts to create a temporary file. One only fails if another process starts in the microseconds between its creation and its lock."""
 
@@ -214,7 +214,7 @@ class FolderStore:
         return self.root.joinpath(*checked(key).split("/"))
 
     def _hash(self, key: str, start: int, update: Callable[[bytes], None]) -> int:
-        """Feed the next :data:`_HASH_BYTES` of an object to ``update``, piece by piece. Returns how many there were."""
+        """Feed up to :data:`_HASH_BYTES` of a stored object, from ``start``, to a hash's ``update``. Returns the number of bytes fed."""
         target = self._path(key)
         size = 0
         with self._reading(key, target), target.open("rb") as file:
@@ -232,7 +232,7 @@ class FolderStore:
         self._make_folder(target.parent)
 
     def _publish(self, key: str, file: BinaryIO, target: Path) -> None:
-        """Make the bytes durable, then create the name, then make the name durable."""
+        """Turn a temporary file into the object ``key``: fsync it, hard-link it to its name unless that exists, and fsync the folder."""
         file.flush()
         sync_file(file.fileno())
         try:
@@ -247,7 +247,8 @@ class FolderStore:
         sync_folder(target.parent)
 
     def _rename(self, key: str, file: BinaryIO, target: Path) -> bool:
-        """Create the name where there are no hard links. Returns whether that is possible."""
+        """Give a temporary file its object's name by a rename under a lock, where there are no hard links. False = there are no locks
+        either."""
         path = self.root / _NAMES_LOCK
         with path.open("ab") as guard:
             if not lock(guard.fileno(), path, wait=True):
@@ -269,7 +270,8 @@ class FolderStore:
 
     @contextmanager
     def _temporary_file(self) -> Iterator[BinaryIO]:
-        """A new locked file, whose temporary name is always removed at the end."""
+        """Yields a new temporary file of the store, locked so that no starting process removes it. Its temporary name is removed at the
+        end."""
         for _ in range(_ATTEMPTS):
             path = self._temporary / secrets.token_hex(16)
             try:

@@ -29,7 +29,7 @@ from dcnr.store.opening import folder_of
 
 logger = logging.getLogger(__name__)
 _WRITES = 4
-"""Most objects that are written concurrently."""
+"""Most VNode states that a PNode writes concurrently into the folder of a store on its own machine."""
 
 
 def open_nearby(url: str) -> FolderStore:

@@ -128,7 +128,7 @@ async def _initialize(store: Store) -> None:
 
 
 async def _is_new(store: Store) -> bool:
-    """Probe the store and check its format. Returns whether it has no identity yet."""
+    """Test that a store is usable and has the right format. Returns whether it is new: it has no ``store.json`` with its id yet."""
     try:
         _check(store, await store.get(IDENTITY_KEY))
         new = False

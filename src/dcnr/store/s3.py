@@ -37,7 +37,7 @@ PART_BYTES = 5 << 20
 """The smallest part that S3 accepts. An upload holds three parts: one being filled and ``_PARTS_AT_ONCE`` being sent."""
 _PARTS_AT_ONCE = 2
 _UPLOADS = 4
-"""Number of concurrent streams, each with three parts in memory. Others wait, which limits an orchestrator's memory."""
+"""Most concurrent streamed uploads to S3, each with three parts in memory. Others wait, which limits an orchestrator's memory."""
 _CALLS = 16
 """Most concurrent S3 requests, apart from streamed uploads."""
 _PAUSE_S = 0.1
@@ -96,7 +96,7 @@ class S3Store:
         give_up = loop.time() + self._limits.store_give_up_s
         pause_s = _PAUSE_S
         unknown = False
-        """Whether an earlier attempt may have succeeded without an answer."""
+        """Whether an earlier PUT got no response but may have succeeded, so that an existing object with equal bytes is our own."""
         while True:
             try:
                 await self._thread(lambda: obstore.put(self._once, key, data, mode="create", use_multipart=False))
@@ -257,7 +257,7 @@ class _MultipartUpload:
     def __init__(self, key: str, first: bytes, rest: AsyncIterator[bytes], sha256: Sha256) -> None:
         self.sha256 = sha256
         self.failure: BaseException | None = None
-        """Why the upload ended early, unless obstore ended it."""
+        """The error that aborted this S3 upload from our side (source stream, wrong hash, cancellation), which the caller raises."""
         self._key = key
         self._first = first
         self._rest = rest

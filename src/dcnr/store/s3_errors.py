@@ -55,7 +55,8 @@ class S3Failure:
 
     @property
     def unsent(self) -> bool:
-        """Whether the request never reached the server. A response could also come from a proxy, so it proves nothing."""
+        """Whether a failed S3 request certainly had no effect, as no connection was made. An error response proves nothing: a proxy may
+        send it."""
         return "kind: Connect," in self._source
 
     @property

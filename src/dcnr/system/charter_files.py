@@ -30,7 +30,7 @@ def open_envelope(data: bytes) -> OpenedEnvelope:
 
 
 def seal(payload: bytes, *signers: Signer) -> bytes:
-    """The envelope of a charter, signed by these keys."""
+    """Sign a charter's ``payload`` with these keys, and return the bytes of its DSSE envelope."""
     envelope = Envelope(payload, PAYLOAD_TYPE, {})
     for signer in signers:
         envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
@@ -81,12 +81,12 @@ def read_draft(*copies: Sequence[bytes]) -> Draft:
 
 
 def to_file(envelopes: Sequence[bytes]) -> bytes:
-    """The content of a charter file: a JSON list of envelopes, one a line, the first version first."""
+    """Serialize signed charter versions to a charter file: a JSON list of envelopes, one a line, the first version first."""
     return b"[\n" + b",\n".join(envelopes) + b"\n]\n"
 
 
 def from_file(data: bytes) -> tuple[bytes, ...]:
-    """The envelopes of a charter file, which are not checked. Raises :class:`ProtocolError` if it is something else."""
+    """Parse a charter file into its signed versions, without verifying them. Raises :class:`ProtocolError` if it is something else."""
     if len(data) > 2 * CHAIN_BYTES:
         raise ProtocolError(f"a charter file has at most {2 * CHAIN_BYTES:,} bytes, found {len(data):,}")
     try:

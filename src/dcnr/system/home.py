@@ -83,7 +83,7 @@ class HomeFolder:
         self._retained_most = retained_most
         self._retained_bytes: Counter[SessionId] = Counter()
         self._unwritable = False
-        """Whether the newest durable write has failed."""
+        """Whether the last fsynced write to this process's home folder failed, so that the next scan retries one and reports the problem."""
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = lock_home(path / "lock")
@@ -151,7 +151,8 @@ class HomeFolder:
             return None
 
     def keep_snapshot(self, session: SessionId, sha256: Sha256, data: Content) -> None:
-        """Write a state without fsync. Readers check the hash, and the store or another PNode also has the state."""
+        """Write a snapshot of a VNode's state to the home folder, without fsync: readers check the hash, and the store or a peer has it
+        too."""
         _write(_object(self._folder(session), sha256), data)
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
@@ -347,7 +348,7 @@ def _discard(folder: Path, keep: frozenset[Sha256]) -> None:
 
 
 def _safe_name(name: str) -> str:
-    """Check a name from the network. Raises ``ValueError`` if it could lead out of the folder."""
+    """Returns a name from a peer if it is safe as a file name. Raises ``ValueError`` if it could lead out of its folder."""
     if not name or name.startswith(".") or not all(c.isascii() and (c.isalnum() or c in "-_.") for c in name):
         raise ValueError(f"{name!r} is not a valid name")
     return name

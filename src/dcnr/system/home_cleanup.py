@@ -35,7 +35,7 @@ CACHES = "serving", "tables"
 
 
 def clear(home: Path) -> None:
-    """Delete the files of all sessions and models from a PNode's home that no process uses."""
+    """Delete all snapshots and cached weights and tables from a PNode's home folder. No process may be using the folder."""
     remove_leftovers(home)
     for folder in session_folders(home):
         shutil.rmtree(folder, ignore_errors=True)
@@ -44,7 +44,7 @@ def clear(home: Path) -> None:
 
 
 def remove_leftovers(home: Path) -> None:
-    """Delete what only the previous process could use, and the files that it was writing when it was killed."""
+    """Clean a home folder at startup: delete what only the previous process could use, and files that it left half written."""
     sessions, sha256 = session_folders(home), "[0-9a-f]" * 64
     for folder in (home / "retained", home / SOCKETS, *(one for one in sessions if one.name.endswith(SHARED))):
         shutil.rmtree(folder, ignore_errors=True)

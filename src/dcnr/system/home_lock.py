@@ -9,7 +9,7 @@ from dcnr.errors import Unavailable
 from dcnr.runtime.durable import lock
 
 _PID_BYTES = 32
-"""Length of the first line of the lock file, which is all that older versions read."""
+"""Bytes of the first line of a home folder's lock file, which has the process id. Older versions read nothing else."""
 
 
 def user_of(home: Path) -> int:

@@ -39,7 +39,7 @@ _FILES = {
     "cgroup2": _CgroupFiles(limit="memory.max", use="memory.current", cache="inactive_file"),
     "cgroup": _CgroupFiles(limit="memory.limit_in_bytes", use="memory.usage_in_bytes", cache="total_inactive_file"),
 }
-"""File names by type of file system: version 2, version 1."""
+"""Names of a cgroup's files for memory limit and usage, by file system type: ``cgroup2`` (version 2) or ``cgroup`` (version 1)."""
 
 
 def _cgroups(root: Path) -> Iterator[tuple[Path, _CgroupFiles]]:

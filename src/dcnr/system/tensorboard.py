@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import BinaryIO
 
 FILE_VERSION = b"brain.Event:2"
-"""File version in the first record."""
+"""Format version that TensorBoard expects in the first record of an event file."""
 POLYNOMIAL = 0x82F63B78
 """Polynomial of CRC-32C, bits reversed."""
 MASK = 0xA282EAD8
-"""Constant of the format that is added to a rotated checksum."""
+"""Constant that TFRecord, TensorBoard's file format, adds to a rotated CRC to mask it."""
 LENGTH_DELIMITED, FIXED64, FIXED32, VARINT = 2, 1, 5, 0
 """Wire types of protobuf."""
 
@@ -80,7 +80,7 @@ def _event(unix_s: float, rest: bytes) -> bytes:
 
 
 def scalars_event(unix_s: float, step: int, values: Mapping[str, float]) -> bytes:
-    """The ``Event`` with these values (tag to number) at ``step``."""
+    """Encodes scalar metrics (tag to number) of ``step`` as a TensorBoard ``Event`` protobuf."""
     summary = b"".join(
         _bytes_field(1, _bytes_field(1, tag.encode()) + bytes([2 << 3 | FIXED32]) + _float32(value))
         for tag, value in values.items()

@@ -60,7 +60,7 @@ class DirectTransfer:
         self._avoided: dict[str, float] = {}
         """Per dataset whose direct read failed, the event loop time until which only the data service is used."""
         self._late: dict[str, asyncio.Task[list[ColumnData] | None]] = {}
-        """Per dataset, the read from its web server that timed out and continues in the background. The data service is used until it ends."""
+        """Per dataset, the direct download that timed out and continues in the background. The data service is used until it ends."""
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
         self._peer = peer

@@ -52,7 +52,7 @@ async def repair(store: Store, other: Store, findings: Sequence[Finding]) -> Non
 
 
 class _Walk:
-    """Visits every object that the store should have. ``sound``: large objects that need not be read again."""
+    """One integrity scan of all objects that a store should have. ``sound``: keys of large objects that an earlier scan found intact."""
 
     def __init__(self, store: Store, other: Store | None, sound: set[str], hashes: bool) -> None:
         self._store = store
@@ -87,7 +87,8 @@ class _Walk:
         self._findings[key] = Finding(key=key, problem=problem, has_copy=has_copy)
 
     async def _object(self, key: str) -> bytes | None:
-        """Check an object and those that it needs. Returns the right bytes of a small one, from either store."""
+        """Record whether a store object, or one that it references, is missing or damaged. Returns a small one's good bytes from either
+        store."""
         if key in self._seen:
             return None
         self._seen.add(key)
@@ -176,7 +177,7 @@ class _Walk:
 
 
 def _readable(key: str, data: bytes) -> bool:
-    """Whether the bytes of a small object can be right."""
+    """Whether a small store object looks undamaged: not empty, with the hash in its key if that has one, and parsable."""
     if (expected := layout.hash_in(key)) is not None and hashlib.sha256(data).hexdigest() != expected:
         return False
     try:

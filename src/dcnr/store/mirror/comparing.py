@@ -23,7 +23,8 @@ async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:
 
 
 async def _contents(store: Store) -> dict[str, str]:
-    """Summarize a store as a state for each item. Sessions are named by their original ids, which a failover does not change."""
+    """Describes each session, dataset, release, member and charter of a store, for comparison. Sessions go by their ids before any
+    failover."""
     lineage, items, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
     keys = sorted(await listed(store))
     for key in keys:

@@ -27,7 +27,7 @@ from dcnr.store.mirror.objects import copy, exists, first, read
 
 
 async def lineage_of(store: Store, peer: PeerId, tell: Callable[[str], None]) -> Lineage:
-    """Returns the lineage of a store that orchestrator ``peer`` is about to use. A mirror is promoted first, and ``tell`` gets the report."""
+    """Returns the failover history of the store that orchestrator ``peer`` will use. A mirror is promoted first; ``tell`` gets the report."""
     lineage = Lineage(stores=await markers.stores_of(store))
     if not lineage.continued:
         return lineage
@@ -74,7 +74,7 @@ async def _age(store: Store) -> str:
 
 
 async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId) -> str:
-    """Copy a session to its new id, and return a report. The old log begins the new one: it says which machines computed which steps."""
+    """Copy a session of a promoted mirror to its new id, and return a report. The old log is kept: it says who computed which steps."""
     log, entries, manifests = ReplayedLog(old.id), [], [None if old.init is None else old.init.manifest]
     with suppress(ProtocolError):  # It ends before a damaged entry.
         while (data := await read(store, log.next_key)) is not None:
@@ -105,7 +105,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
 
 
 async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base, ...]:
-    """Copy the complete checkpoints to the new session, and return them: those that are not dropped, and enough of the others."""
+    """Copy a session's intact checkpoints to its new id after a store failover, and return them: the live ones, and dropped ones as spares."""
     commits: list[Base] = []
     for commit in reversed(log.valid):
         keep = commit in log.state.commits or len(commits) < CHECKPOINTS_KEPT
@@ -116,7 +116,7 @@ async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base
 
 
 async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sha256 | None) -> bool:
-    """Copy the states of a checkpoint to the new session. Returns whether all are there and undamaged."""
+    """Copy a checkpoint's VNode states to its session's new id after a store failover. Returns whether all exist and are undamaged."""
     try:
         keys = sorted(await states(store, old, manifest))
         own = [key for key in keys if await exists(store, key) or not await exists(store, shared_key(key))]
@@ -130,7 +130,8 @@ async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sh
 
 
 def _closing(log: ReplayedLog, commits: tuple[Base, ...], peer: PeerId) -> Entry:
-    """Returns the log entry that gives a session to an earlier incarnation of this orchestrator, to be placed anew as after ``Resume``."""
+    """Returns the ``Acquire`` entry with which a session resumes after a store failover. Its author is a past incarnation of this
+    orchestrator, so that the session is placed anew, as after ``Resume``."""
     state = replace(log.state, commits=commits, keepers={}, failures=(), authority=(), since=Kind.RESUME.value)
     state = replace(state, base=state.newest())
     if state.validation.get("step", 0) > state.base.step:

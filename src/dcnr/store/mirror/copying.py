@@ -27,7 +27,7 @@ from dcnr.store.mirror.markers import still_a_mirror
 CHECKPOINTS_KEPT = 2
 """A checkpoint is deleted from the mirror when so many newer ones are complete there."""
 _TRIMMED_KEPT = 10_000
-"""Entries of the ledger, and draws of an orchestrator, that the mirror keeps although the store has deleted them."""
+"""Newest entries of the ledger, and of each orchestrator's log of audit choices, that the mirror keeps after the store has trimmed them."""
 
 
 class Damaged(Exception):
@@ -70,7 +70,7 @@ class Copier:
         self._releases = release.Releases()
         self._release_entries = 0
         self._evidence: list[tuple[str, int]] = []
-        """Id and bytes of all evidence that the mirror lists, the newest last."""
+        """Id and size in bytes of each piece of audit evidence in the mirror's index, the newest last, to apply the retention limits."""
         self._manifests: dict[tuple[SessionId, Sha256], frozenset[str]] = {}
         """Cache of the state objects that each checkpoint manifest references. Every round needs them several times."""
         self.copied_bytes = 0
@@ -82,7 +82,7 @@ class Copier:
         return self._mirrored
 
     def forget(self) -> None:
-        """List the mirror again in the next round, because others may have changed it."""
+        """Drop the cached listing of the mirror, so that the next replication round lists it again: others may have changed it."""
         self._mirrored, self._manifests = None, {}
 
     async def listed(self) -> set[str]:
@@ -94,7 +94,8 @@ class Copier:
         return {key for key in await objects.listed(store, self._prefixes) if not key.startswith(self._without)}
 
     async def round(self, keys: set[str]) -> list[str]:
-        """Copy the listed ``keys``. Returns why the copy is not complete. Raises ``StoreError`` and ``ContinuedElsewhere``."""
+        """Run one replication round for the store's ``keys``. Returns why the mirror is incomplete. Raises ``StoreError``,
+        ``ContinuedElsewhere``."""
         await still_a_mirror(self._mirror)
         self._listed, self._problems = keys, []
         if self._mirrored is None:
@@ -117,7 +118,7 @@ class Copier:
     # --- objects --------------------------------------------------------------------------------------------
 
     async def _try(self, key: str) -> None:
-        """Copy an object that may have been deleted."""
+        """Copy an object to the mirror. A failure is recorded as a problem unless the store has deleted the object meanwhile."""
         try:
             await self._copy(key)
         except Damaged as error:
@@ -125,7 +126,7 @@ class Copier:
                 self._problems.append(str(error))
 
     async def _copy(self, key: str) -> None:
-        """Copy an object, after the missing earlier ones of its numbered series. Raises :class:`Damaged`."""
+        """Copy an object to the mirror, after any missing predecessors if its key is numbered like a log's. Raises :class:`Damaged`."""
         series = [key]
         while (earlier := layout.before(series[-1])) and earlier not in self.mirrored:
             series.append(earlier)  # A list may lack new objects.
@@ -150,7 +151,8 @@ class Copier:
             raise Damaged(f"{key} is damaged in the store") from error
 
     def _has(self, key: str) -> bool:
-        """Whether the mirror has an object. A release's weights do not replace a state that the session has itself: it may be deleted."""
+        """Whether the mirror has an object. Equal weights of a release, which may be deleted, only count if the store has no other copy
+        either."""
         return key in self.mirrored or (key not in self._listed and release.shared_key(key) in self.mirrored)
 
     async def _delete(self, keys: Collection[str]) -> None:
@@ -194,7 +196,7 @@ class Copier:
         await self._prune(session, initial)
 
     async def _commit(self, id: SessionId, commit: Base) -> str:
-        """Copy a committed checkpoint. Returns why that was not possible, or ''."""
+        """Copy a checkpoint to the mirror, asking the orchestrator not to drop it meanwhile. Returns why that failed, or ''."""
         try:
             if await self._complete(id, commit) is None:
                 self._hold(id, commit.step)
@@ -207,7 +209,7 @@ class Copier:
         return ""
 
     async def _checkpoint(self, id: SessionId, manifest: Sha256 | None) -> None:
-        """Copy a checkpoint's manifest and states. Raises :class:`Damaged`."""
+        """Copy a checkpoint's manifest and VNode states from the store to its mirror. Raises :class:`Damaged`."""
         if manifest is not None:
             await self._copy(manifest_key(id, manifest))
             for key in sorted(await self._states(id, manifest)):
@@ -226,7 +228,7 @@ class Copier:
         return keys if all(map(self._has, keys)) else None
 
     async def _entries(self, session: _SessionCopy, last: int) -> None:
-        """Copy log entries up to ``last``, or up to a checkpoint that is neither complete in the mirror nor dropped."""
+        """Copy a session's log to the mirror up to index ``last``, stopping before a live checkpoint that the mirror does not have in full."""
         id, now = session.stored.session, session.stored.state
         needed = {} if now.status == "deleted" else {commit.manifest: commit for commit in now.commits}
         while session.copied.state.last < last:
@@ -266,7 +268,7 @@ class Copier:
     # --- releases, and other things that were deleted -------------------------------------------------------
 
     async def _known_releases(self) -> None:
-        """Copy the releases that were damaged in the store when their log entries were copied."""
+        """Retry copying all releases in the mirror's release log: some may have been damaged in the store when their entries were copied."""
         while (entry := release.entry_key(self._release_entries + 1)) in self.mirrored:
             self._releases.take(await self._mirror.get(entry))
             self._release_entries += 1
@@ -274,7 +276,7 @@ class Copier:
             await self._try(release.description_key(id))
 
     async def _remove_deleted(self, keys: set[str]) -> None:
-        """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the audit draws."""
+        """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the logs of audit choices."""
         noted = layout.deleted_datasets(keys)
         gone = [key for key in sorted(noted & self.mirrored - keys) if not await objects.exists(self._store, key)]
         gone += self.mirrored.intersection(map(release.description_key, self._releases.deleted))

@@ -31,23 +31,24 @@ _HASHED = re.compile(
 _PARTS = re.compile(
     r"community/intervals/|datasets/deleted/|datasets/shards/.*\.bin|releases/(weights|descriptions)/|sessions/"
 )
-"""Matches the keys of objects that only matter if another one references them. Step receipts are useless without the PNodes' states."""
+"""Matches store keys that are only mirrored if another object references them. Step receipts are useless without the PNodes' states."""
 _NUMBER = re.compile(r"(.*/)(\d{20})")
 
 
 def hash_in(key: str) -> Sha256 | None:
-    """The hash of an object's bytes, if its name says it."""
+    """Returns the sha256 in the key of a content-addressed store object; ``None`` for any other key."""
     match = _HASHED.fullmatch(key)
     return None if match is None else Sha256(match[match.lastindex or 0])
 
 
 def roots(keys: Iterable[str]) -> list[str]:
-    """Returns the keys that matter by themselves, except for sessions. Numbered ones come last, because they may reference the others."""
+    """Returns the store keys from which mirroring starts, sessions aside: not mere parts of others. Log entries come last, as they refer
+    back."""
     return sorted((key for key in keys if not _PARTS.match(key)), key=lambda key: (bool(_NUMBER.fullmatch(key)), key))
 
 
 def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
-    """Group keys by session, without ``HEAD`` pointers and the temporary objects of audits and contributors."""
+    """Group store keys by session, without ``HEAD`` pointers and the temporary objects of audits and contributors."""
     by_session: dict[SessionId, set[str]] = {}
     for key in keys:
         if key.startswith("sessions/") and not key.endswith("/log/HEAD"):
@@ -63,7 +64,7 @@ def deleted_datasets(keys: Iterable[str]) -> set[str]:
 
 
 def before(key: str) -> str:
-    """Returns the previous key of a numbered series; '' = there is none, or it may have been deleted."""
+    """Returns the store key before a numbered one, such as a log entry's; '' = there is none, or it may have been trimmed."""
     match = _NUMBER.fullmatch(key)
     if match is None or int(match[2]) <= 1 or key.startswith(TRIMMED):
         return ""

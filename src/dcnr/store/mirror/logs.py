@@ -18,7 +18,7 @@ class ReplayedLog:
         self.session = session
         self.state = SessionState()
         self.valid: tuple[Base, ...] = ()
-        """All committed checkpoints that were not invalidated, the oldest first. Unlike those of :attr:`state`, they may have been dropped."""
+        """The session's checkpoints that were committed and never invalidated, oldest first, also those that the store has since dropped."""
 
     @property
     def next_key(self) -> str:
@@ -29,7 +29,8 @@ class ReplayedLog:
         return copy.copy(self)
 
     def take(self, data: bytes) -> Sha256 | None:
-        """Apply the next entry, and return the manifest that it references. Raises :class:`~dcnr.errors.ProtocolError` without a change."""
+        """Apply a session's next log entry. Returns the hash of the checkpoint manifest that it names, if any. Raises ``ProtocolError``
+        unchanged."""
         entry, before = Entry.from_bytes(data), self.state
         self.state = apply_entry(before, entry)
         if entry.kind is Kind.COMMIT:
@@ -50,7 +51,7 @@ class ReplayedLog:
 
 
 async def states(store: Store, session: SessionId, manifest: Sha256 | None) -> frozenset[str]:
-    """The keys of the objects of a checkpoint. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
+    """Returns the store keys of a checkpoint's VNode states. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
     if manifest is None:
         return frozenset()
     parsed = CheckpointManifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)

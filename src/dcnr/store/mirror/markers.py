@@ -30,7 +30,7 @@ CONTINUED = "lineage/continued.json"
 
 
 class ContinuedElsewhere(Refused):
-    """The mirror of a store has become a store itself."""
+    """Raised when a store's mirror has been promoted in its place, so that the old store must not be written any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +52,7 @@ async def source_of(mirror: Store) -> PrimaryStore | None:
 
 
 async def stores_of(store: Store) -> tuple[str, ...]:
-    """The ids of the stores before this one, and its own."""
+    """Returns a store's failover chain: the ids of the stores that it has replaced as their mirror, oldest first, and then its own."""
     source = await source_of(store)
     return *(source.stores if source else ()), str(json.loads(await store.get(IDENTITY_KEY))["id"])
 
@@ -95,7 +95,7 @@ async def still_a_mirror(mirror: Store) -> None:
 
 
 async def claim(mirror: Store, source: PrimaryStore) -> None:
-    """Make an empty store a mirror, unless it is that one already. Raises :class:`UsageError` and :class:`ContinuedElsewhere`."""
+    """Mark an empty store as the mirror of ``source``, unless it is already. Raises :class:`UsageError` and :class:`ContinuedElsewhere`."""
     if (await stores_of(mirror))[-1] == source.stores[-1]:
         raise UsageError(f"--mirror {mirror.url} is the store itself, or a backup of it: give an empty place")
     if await source_of(mirror) is None:

@@ -20,7 +20,7 @@ OpenStore = Callable[[str, bool], Awaitable[Store]]
 """Callback that opens the store at a URL, and creates it if its second argument is true."""
 
 _LISTING_SHARE = 0.005
-"""Largest share of the time that is spent on listing a large store."""
+"""Largest share of its time that the mirror's replication spends listing the store's keys. Slow listings lengthen its pauses."""
 _PAUSE_MOST_S = 30.0
 _RELIST_S = 300.0
 _FRESHNESS_S = 60.0
@@ -68,7 +68,8 @@ class Mirror:
         self._changed = asyncio.Event()
         self._create = False
         self._stopped: set[_Lane] = set()
-        """The lanes whose last round could not use the mirror."""
+        """The independently replicated parts of the store whose last round failed, so that the user is warned once, and told when all
+        recover."""
         self._opening: asyncio.Task[Store] | None = None
         self._freshness_written = -_FRESHNESS_S, -1
         """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
@@ -165,7 +166,7 @@ class Mirror:
         self._changed = asyncio.Event()
 
     async def _pause(self, lane: _Lane, seconds: float) -> None:
-        """Sleep between two rounds. A waiting client cuts that short, but not so much that requests keep the store busy."""
+        """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but never enough to keep the store busy."""
         least_s = self._limits.mirror_interval_s / 10
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
@@ -193,7 +194,8 @@ class Mirror:
         )
 
     async def caught_up(self, part: str) -> MirrorState:
-        """Wait briefly until the mirror has all that the store has now of ``community`` or ``work``. Then the reported lag is 0 s."""
+        """Wait briefly until the mirror has caught up with the store's ``part``, ``community`` or ``work``. Returns its status: 0 s lag if
+        it has."""
         lane, asked_at = self._community if part == "community" else self._work, asyncio.get_running_loop().time()
         lane.asked.set()
         with suppress(TimeoutError):

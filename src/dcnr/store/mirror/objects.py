@@ -1,4 +1,4 @@
-"""Reads and copies single objects."""
+"""Helpers that read, list and copy objects of any store, for mirroring and integrity checks."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def listed(store: Store, prefixes: Iterable[str] = LASTING) -> set[str]:
 
 
 async def first(store: Store, key: str, data: bytes) -> bytes:
-    """Create an object unless it exists. Returns the bytes that it has."""
+    """Create a store object unless it exists: the first writer wins. Returns the bytes that the store has under ``key`` afterwards."""
     try:
         await store.create(key, data)
     except AlreadyExists:
