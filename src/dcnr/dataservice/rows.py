@@ -110,8 +110,7 @@ class _CheckedReader:
         self._pages: OrderedDict[tuple[Sha256, int], bytes] = OrderedDict()
 
     async def read(self, get: _Get, sha256: Sha256, size: int, start: int, length: int) -> bytes:
-        """Read a byte range of a dataset shard of ``size`` bytes through the page cache. Raises :class:`CorruptObject` with the shard's
-        name."""
+        """Read a byte range of a dataset shard of ``size`` bytes through the page cache. Raises :class:`CorruptObject`."""
         first, last = start // PAGE_BYTES, (start + length - 1) // PAGE_BYTES
         pages = [await self._page(get, sha256, size, number) for number in range(first, last + 1)]
         joined = pages[0] if len(pages) == 1 else b"".join(pages)

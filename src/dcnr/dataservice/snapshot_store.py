@@ -33,11 +33,9 @@ class SnapshotStore:
         self._limits = limits
         self._tokens: dict[SessionId, tuple[str, ...]] = {}
         self._uploads = asyncio.Semaphore(limits.snapshot_store_uploads)
-        """Limits concurrent uploads to this PNode."""
 
     def admit(self, session: SessionId, token: str) -> None:
-        """Let ``token`` access a session's snapshots on this PNode; '' = revoke all. The previous token stays valid, for use after a
-        takeover."""
+        """Let ``token`` access a session's snapshots here; '' = revoke all. The previous token stays valid, for use after a takeover."""
         before = self._tokens.pop(session, ())
         if token:
             self._tokens[session] = (*(t for t in before if t != token), token)[-_TOKENS:]

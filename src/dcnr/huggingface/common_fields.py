@@ -56,12 +56,11 @@ _HARMLESS = frozenset(
         "use_cache",
     ]
 )
-"""``config.json`` fields that an import ignores silently, because they do not change the logits in ``transformers``, except for rounding."""
+"""``config.json`` fields that an import ignores silently, as they do not change the logits in ``transformers``, except for rounding."""
 
 
 def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> None:
-    """Raises :class:`~dcnr.errors.InvalidNetwork` for unsupported ``config.json`` values that any family may have. ``known``: its own
-    fields."""
+    """Raises ``InvalidNetwork`` for unsupported values of ``config.json`` fields that any family may have. ``known``: its own fields."""
     for name, (supported, expected) in _RESTRICTED.items():
         if name in values and values[name] not in supported:
             raise refusal(name, values[name], expected)

@@ -68,7 +68,7 @@ class DecoderSpec:
     tied: bool
 
     def within(self, context: int) -> DecoderSpec:
-        """Returns this architecture without sliding windows of ``context`` or more, which only cost time; the smallest caps ``positions``."""
+        """Returns the architecture without sliding windows >= ``context``, which only cost time. The smallest caps the maximum length."""
         unused = [layer.window for layer in self.layers if layer.window is not None and layer.window >= context]
         layers = (replace(layer, window=None) if layer.window in unused else layer for layer in self.layers)
         return replace(self, positions=min([self.positions, *unused]), layers=tuple(layers))

@@ -149,7 +149,7 @@ class _NodeDigests:
         return current
 
     def sources(self, vnode: VNodeId) -> list[VNodeId | None]:
-        """Returns the nodes that feed a node, in slot order. For commutative nodes they are sorted by type, so a residual stream is first."""
+        """Returns the nodes that feed a node, in slot order. For commutative nodes they are sorted by type: a residual stream first."""
         info, edges = self._network.vnodes[vnode], self._network.definition.edges
         sources = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
         if info.node.type not in _COMMUTATIVE:

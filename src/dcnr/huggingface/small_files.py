@@ -64,7 +64,7 @@ def read_json(path: Path) -> dict[str, Any]:
 
 
 def read_optional(path: Path) -> dict[str, Any]:
-    """Read a JSON object; empty if there is no such file."""
+    """Read a file with a JSON object; empty if there is no such file."""
     return read_json(path) if path.is_file() else {}
 
 

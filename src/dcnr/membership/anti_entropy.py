@@ -38,8 +38,7 @@ class AntiEntropy:
         self._seen: dict[PeerId, tuple[str, int]] = {}
         """Sync cursor per other orchestrator: the id of its membership table, and the number of its last change that was seen here."""
         self._missing: dict[PeerId, tuple[PeerId, int]] = {}
-        """Per peer whose newest signed record this orchestrator lacks: the orchestrator to fetch it from, and the gossip round in which to
-        ask."""
+        """Per peer whose newest record this orchestrator lacks: the orchestrator to fetch it from, and the gossip round in which to."""
 
     def run_round(self) -> None:
         self._rounds += 1
@@ -102,7 +101,7 @@ class AntiEntropy:
             self._missing.pop(who, None)
 
     def refresh(self, now: Instant) -> None:
-        """Schedule fetching, from a random other orchestrator, the records of peers that are not linked here and are overdue for renewal."""
+        """Schedule fetching, from a random other orchestrator, the records of peers that are not linked here and overdue for renewal."""
         others = list(self._contacts.orchestrators)
         for known in self._view if others else ():
             stale = not known.gone and now - known.born > 1.25 * self._limits.record_renewal_s

@@ -108,7 +108,7 @@ class Community:
         self.decisions = 0
         """Number of entries of the store's log of exclusions and revoked invites that this orchestrator has applied: its read position."""
         self.changes = 0
-        """Counter that grows whenever the community's charter or exclusions change, so that readers notice and refresh what they derived."""
+        """Counter that grows whenever the community's charter or exclusions change, so that readers refresh what they derived."""
         self.operator: str | None = None
         """On a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
 
@@ -237,8 +237,7 @@ class Community:
         return ""
 
     def commands(self, authority: Iterable[m.Signed], session: str, epoch: int) -> str:
-        """Returns the key of the orchestrator that proves by a signed ``Acquire`` entry to own a session in ``epoch``; '' = none in the
-        charter."""
+        """Returns the key of the orchestrator that signed a session's ``Acquire`` entry for ``epoch``; '' = none in the charter did."""
         for signed in authority:
             if signed.key.hex() in self.charter.orchestrators and is_signed(signed, ENTRY, self.verify):
                 try:

@@ -39,7 +39,7 @@ class ConnectionState:
         self.bytes_per_s = 0.0
         """Estimated send bandwidth of the connection, from acknowledgments: it rises at once and falls slowly; 0 = not measured yet."""
         self.saturated = False
-        """Whether this connection was ever the bottleneck: data queued at about the measured speed. Until then that is only a lower bound."""
+        """Whether this connection was ever the bottleneck: data queued at about the measured speed. Until then that is a lower bound."""
         self.round_trip_s = 0.0
         """The shortest measured round trip; 0 = none yet."""
         self._limits = limits
@@ -51,9 +51,9 @@ class ConnectionState:
         self._delivered_at = now
         self._unacked: deque[_Unacked] = deque()
         self._full_at = -1
-        """Total bytes sent on the connection when its send window was last full. Only samples up to there may lower the bandwidth estimate."""
+        """Total bytes sent on the connection when its send window was last full. Only samples up to it may lower the bandwidth estimate."""
         self._waited = 0
-        """Score for detecting a saturated connection: +1 per acknowledgment that shows a queueing delay, -1 per other one, never below 0."""
+        """Score for detecting a saturated connection: +1 per acknowledgment with a queueing delay, -1 per other one, never below 0."""
         self._ping = 0
         self._pinged_at = Instant(now - limits.round_trip_interval_s)
 
@@ -98,7 +98,7 @@ class ConnectionState:
 
     @property
     def piece_bytes(self) -> int:
-        """Size of the chunks in which large messages are sent: small compared with the send window, so that urgent ones do not wait long."""
+        """Size of the chunks in which large messages are sent: small relative to the send window, so that urgent ones do not wait long."""
         if not self.peer_acks:
             return self._limits.chunk_bytes
         return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)

@@ -69,7 +69,6 @@ class Contacts(dict[PeerId, Contact]):
     ) -> None:
         super().__init__()
         self.orchestrators: dict[PeerId, Contact] = {}
-        """The linked peers that are orchestrators."""
         self._orchestrates = orchestrates
         self._limits = limits
         self._rng = rng
@@ -134,8 +133,7 @@ class Contacts(dict[PeerId, Contact]):
         return peer not in self and (attempts is None or attempts.next_at <= now)
 
     def dial(self, now: Instant, candidate: DialTarget) -> bool:
-        """Dial a peer, unless it is linked already or its backoff, which grows with each attempt, is not over. Returns whether it was
-        dialed."""
+        """Dial a peer, unless it is linked or its backoff, which grows with each attempt, is not over. Returns whether it was dialed."""
         # A PNode registers at an orchestrator first, which its driver does if the peer is not named.
         registers = candidate.role == ORCHESTRATOR and not self._orchestrates
         key = candidate.peer or "".join(candidate.addresses[:1])

@@ -144,7 +144,7 @@ class Gossip:
         """Nonce of the other process with our key that was last reported."""
         self._remembered: tuple[DialTarget, ...] = ()
         self._remembered_at = 0, 0
-        """Change counter of the membership table, and number of links, when ``peers.json`` was last checked. If equal, it needs no update."""
+        """Change counter of the membership table, and number of links, when ``peers.json`` was last checked. If equal, it is current."""
         self._round_at: Instant | None = None
         self._rounds = 0
 
@@ -288,7 +288,7 @@ class Gossip:
         return contact
 
     def _request_refutation(self, peer: PeerId, contact: Contact) -> None:
-        """On an orchestrator: if a message came from a peer that still counts as dead, ask it for a newer signed record, which revives it."""
+        """On an orchestrator: if a message came from a peer that still counts as dead, ask it for a newer record, which revives it."""
         known = self.view.get(peer) if self.orchestrates and contact.refuted < self._rounds else None
         if known is not None and known.gone:
             self._confirm(peer, contact, known)
@@ -415,15 +415,14 @@ class Gossip:
             self._contacts.send(peer, m.PeerRecords(records=records, target=target))
 
     def _is_confirmed(self, known: ViewEntry) -> bool:
-        """Whether a peer's addresses are verified to be its own, so that gossip may pass them on without directing anybody to a third
-        party."""
+        """Whether a peer's addresses are verified as its own, so that gossip may pass them on without pointing at a third party."""
         record = known.record
         return (
             known.confirmed or self._is_chartered(known) or set(record.addresses) <= set(self._registered(record.peer))
         )
 
     def _is_valid(self, now: Instant, known: ViewEntry) -> bool:
-        """Whether a peer record has not expired, so that gossip may accept and forward it. Those of the charter's orchestrators never do."""
+        """Whether a peer record has not expired, so that gossip may accept and forward it. Those of chartered orchestrators never do."""
         return now - known.born <= self._limits.record_lifetime_s or self._is_chartered(known)
 
     def _find(self, now: Instant, peer: PeerId, target: str) -> None:

@@ -56,7 +56,7 @@ class Pulse:
         return Instant(red + 0.001)
 
     def shift(self, gap_s: float, now: Instant) -> None:
-        """Discount a pause of ``gap_s`` of this process from the peer's silence, by moving its timestamps forward, but not beyond ``now``."""
+        """Discount a pause of ``gap_s`` of this process from the peer's silence, by advancing its timestamps, but not beyond ``now``."""
         self.heard_at = min(Instant(self.heard_at + gap_s), now)
         if self.down_since is not None:
             self.down_since = min(Instant(self.down_since + gap_s), now)

@@ -61,8 +61,7 @@ class Probing:
         self._rotation: list[PeerId] = []
         """The peers that are probed next, from the end of the list."""
         self._indirect_probes: dict[PeerId, tuple[tuple[int, int], dict[PeerId, None]]] = {}
-        """Per suspected peer that this PNode probes for others (SWIM): the (boot, sequence) of its doubted record, and who awaits a newer
-        one."""
+        """Per suspected peer that this PNode probes for others: its doubted record's (boot, sequence), and who awaits a newer one."""
         self._pause_rounds = 0
 
     def silent(self) -> int:
@@ -91,8 +90,7 @@ class Probing:
         self.health.worse()
 
     def learned(self, known: ViewEntry, *, proven: bool) -> list[PeerId]:
-        """Clear the suspicion of a peer if its new record has ``proven`` it alive. Returns the peers that await this record by indirect
-        probes."""
+        """Clear the suspicion of a peer if its new record has ``proven`` it alive. Returns the peers that had asked us to probe it."""
         peer, order = known.record.peer, known.record.age_order
         suspicion = self.suspicions.get(peer) or self.claims.get(peer)
         if proven:

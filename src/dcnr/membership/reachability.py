@@ -68,14 +68,13 @@ def host_of(address: str) -> str:
 
 
 def leads_to(address: str, host: str) -> bool:
-    """Whether a peer seen at ``host`` may announce ``address``: it is on that host or via an orchestrator's relay, so it hits no third
-    party."""
+    """Whether an ``address`` of a peer seen at ``host`` cannot lead to a third party: it is that host or an orchestrator's relay."""
     relayed = parse_relayed(address)
     return ":" not in relayed[0] if relayed else host_of(address) == host != ""
 
 
 def is_direct(addresses: Iterable[str]) -> bool:
-    """Whether everybody can connect to a peer without a relay. Addresses that are listed after a relayed one are unconfirmed and ignored."""
+    """Whether everybody can connect to a peer without a relay. Addresses listed after a relayed one are unconfirmed and ignored."""
     return any("/" not in address for address in takewhile(lambda a: parse_relayed(a) is None, addresses))
 
 

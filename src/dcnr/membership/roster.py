@@ -44,7 +44,7 @@ class Node:
     inventory_at: Instant = Instant(0.0)
     """Earliest time at which the orchestrator checks the PNode's next list of stored files for what it may delete: a rate limit."""
     restart: tuple[int, Instant] = (0, Instant(0.0))
-    """Number of the PNode's last worker restart that the orchestrator emitted as an event, and the earliest time for another: a rate limit."""
+    """Number of the PNode's last worker restart that the orchestrator emitted as an event, and the earliest time for the next one."""
     quarantine: str = ""
     """Why the PNode is quarantined and gets no work; '' = it is not."""
     memory_free_bytes: int = 0
@@ -295,8 +295,7 @@ class Roster(dict[PeerId, Node]):
                 node.updates = None
 
     def cede(self, session: SessionId) -> None:
-        """Hand a session over to another orchestrator in the memory accounts: its reservations count as others' use until heartbeats say
-        more."""
+        """Count a session's reserved memory as used by another orchestrator, which now owns it, until heartbeats say that it is free."""
         for node in self.values():
             node.foreign_bytes += node.reserved.pop(session, 0)
 

@@ -66,7 +66,7 @@ class Suspicions(dict[PeerId, Suspicion]):
     """The open suspicions by peer, in the order in which they are examined."""
 
     def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId) -> bool:
-        """Record that ``accuser`` ('' = this process) suspects the peer ``known`` to be dead. Returns whether that opened a new suspicion."""
+        """Record that ``accuser`` ('' = this process) suspects the peer ``known`` to be dead. Returns whether the suspicion is new."""
         suspicion = self.get(known.record.peer)
         if suspicion is None:
             if accuser and sum(accuser in suspicion.accusers for suspicion in self.values()) >= OPEN_MOST:
@@ -78,8 +78,7 @@ class Suspicions(dict[PeerId, Suspicion]):
         return False
 
     def claim(self, now: Instant, known: ViewEntry, source: PeerId) -> None:
-        """Queue an unknown or dead peer for probing, because ``source`` brought its record. Limited per source and subnet, against fake
-        peers."""
+        """Queue for probing an unknown or dead peer whose record ``source`` brought. Limited per source and subnet, against fakes."""
         if known.record.peer in self or len(self) >= CLAIMS_MOST:
             return
         network = network_of(known.record.addresses)

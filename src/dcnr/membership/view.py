@@ -73,7 +73,7 @@ class ViewEntry:
     gone_at: Instant | None = None
     """Time since which the peer counts as dead. A record that was signed later revives it."""
     change: int = 0
-    """Value of the membership table's change counter when this peer's entry last changed, so that orchestrators exchange only newer ones."""
+    """Value of the membership table's change counter when this peer's entry last changed, so that orchestrators sync only newer ones."""
     rival: str = ""
     """Nonce of another process with the same key, about which both were notified."""
 
@@ -145,7 +145,7 @@ class View:
         return ViewEntry(signed=aged.record, record=record, place=place_of(record.peer), born=Instant(now - aged.age_s))
 
     def put(self, known: ViewEntry, *, direct: bool) -> RecordChange:
-        """Store a peer's record in the membership table if it is newer and there is room. ``direct``: it proves that the peer is alive now."""
+        """Store a peer's record in the membership table if it is newer and there is room. ``direct``: it proves the peer alive."""
         record = known.record
         old = self._peers.get(record.peer)
         if old is None:
@@ -188,8 +188,7 @@ class View:
             self.touch(known)
 
     def changed_after(self, number: int, most: int) -> list[ViewEntry]:
-        """Returns up to ``most`` entries of the membership table that changed after change ``number``, oldest first, for another
-        orchestrator."""
+        """Returns up to ``most`` entries of the membership table that changed after its change ``number``, oldest first."""
         changed: list[ViewEntry] = []
         for known in reversed(self._peers.values()):
             if known.change <= number:

@@ -67,7 +67,7 @@ def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
 
 
 def kernel_pieces(required: Sequence[str | None], edges: Edges) -> list[int]:
-    """Labels each node with the smallest index in its kernel group: the connected nodes that have the same ``required`` colocation group."""
+    """Labels each node with the smallest index in its kernel group: the connected nodes with the same ``required`` colocation group."""
     pieces = UnionFind(len(required))
     for source, target in edges:
         if required[source] is not None and required[source] == required[target]:

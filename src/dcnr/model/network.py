@@ -86,8 +86,7 @@ class Segment:
 
     @property
     def by_reference(self) -> bool:
-        """Whether this segment reads inputs or targets from the dataset, so that the session's owner must tell it each microbatch's
-        examples."""
+        """Whether this segment reads inputs or targets from the dataset, so that the owner must tell it each microbatch's examples."""
         return bool(self.inputs or self.costs)
 
 
@@ -140,8 +139,7 @@ class Network:
         return tuple(tuple(members) for members in classes.values())
 
     def placement_units(self) -> tuple[tuple[int, ...], ...]:
-        """Returns the smallest parts of the model that placement can move, as ascending kernel group indexes: colocation and ties bind
-        them."""
+        """Returns the sets of kernel groups (ascending indexes) that one PNode must host together, due to colocation or tied weights."""
         pieces = kernel_groups.UnionFind(len(self.groups))
         first: dict[str, int] = {}
         for group in self.groups:

@@ -76,7 +76,7 @@ def inferred(kind: NodeType) -> tuple[str, ...]:
 
 
 def parameters(kind: NodeType) -> tuple[str, str]:
-    """Lists a node type's parameters for its documentation: those of its first example with shapes, and the names that other examples add."""
+    """Lists a node type's parameters for its documentation: those of its first example with shapes, and names that other examples add."""
     first, *others = (worked_out(kind, example).parameters for example in kind.examples)
     named = [spec.name for spec in first]
     more = [spec.name for specs in others for spec in specs if spec.name not in named]

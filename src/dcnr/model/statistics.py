@@ -16,7 +16,7 @@ from dcnr.model.network import Network
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFigures:
-    """Parameters, FLOPs and memory of some VNodes if one host has them alone. Memory is not additive: a host also holds received tensors."""
+    """Parameters, FLOPs and memory of some VNodes alone on one host. Memory is not additive: a host also holds received tensors."""
 
     vnodes: tuple[VNodeId, ...]
     parameters: int

@@ -247,8 +247,7 @@ class FolderStore:
         sync_folder(target.parent)
 
     def _rename(self, key: str, file: BinaryIO, target: Path) -> bool:
-        """Give a temporary file its object's name by a rename under a lock, where there are no hard links. False = there are no locks
-        either."""
+        """Publish a temporary file as an object by a rename under a lock, where hard links are missing. False = locks are missing too."""
         path = self.root / _NAMES_LOCK
         with path.open("ab") as guard:
             if not lock(guard.fileno(), path, wait=True):
@@ -270,8 +269,7 @@ class FolderStore:
 
     @contextmanager
     def _temporary_file(self) -> Iterator[BinaryIO]:
-        """Yields a new temporary file of the store, locked so that no starting process removes it. Its temporary name is removed at the
-        end."""
+        """Yields a new temporary file of the store, locked against cleanup by other processes. Its temporary name is always removed."""
         for _ in range(_ATTEMPTS):
             path = self._temporary / secrets.token_hex(16)
             try:

@@ -55,13 +55,11 @@ class S3Failure:
 
     @property
     def unsent(self) -> bool:
-        """Whether a failed S3 request certainly had no effect, as no connection was made. An error response proves nothing: a proxy may
-        send it."""
+        """Whether a failed S3 request never reached the server. An error response proves nothing, because a proxy may have sent it."""
         return "kind: Connect," in self._source
 
     @property
     def full(self) -> bool:
-        """Whether the store has no free space."""
         return self._status == 507 or self._code in _FULL
 
     @property

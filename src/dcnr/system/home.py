@@ -83,7 +83,7 @@ class HomeFolder:
         self._retained_most = retained_most
         self._retained_bytes: Counter[SessionId] = Counter()
         self._unwritable = False
-        """Whether the last fsynced write to this process's home folder failed, so that the next scan retries one and reports the problem."""
+        """Whether the last fsynced write to this process's home folder failed, so that the next scan retries and reports the problem."""
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = lock_home(path / "lock")
@@ -151,8 +151,7 @@ class HomeFolder:
             return None
 
     def keep_snapshot(self, session: SessionId, sha256: Sha256, data: Content) -> None:
-        """Write a snapshot of a VNode's state to the home folder, without fsync: readers check the hash, and the store or a peer has it
-        too."""
+        """Write a VNode's snapshot to the home folder, without fsync: readers check the hash, and the store or a peer has it too."""
         _write(_object(self._folder(session), sha256), data)
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:

@@ -57,7 +57,7 @@ class Permission:
             raise Refused(f"{uri}: this machine does not allow this bucket: --data-from {quote(bucket)} does")
 
     def check_address(self, uri: str, host: str, port: int, address: str) -> None:
-        """Raises :class:`Refused` if a data host resolved to a non-public address, unless the host (with ``only``: the address) is listed."""
+        """Raises :class:`Refused` for a data host with a non-public address, unless the host (with ``only``: the address) is listed."""
         kind = special(address)
         # In strict mode the address itself must be listed: a listed name might later resolve into this machine's network.
         needed = address if self.only else host

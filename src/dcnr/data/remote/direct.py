@@ -55,8 +55,7 @@ class DirectTransfer:
         self._reader = RowReader(self._object, RemoteTables(read, self._held_out, folder, limits), limits)
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._peer: PeerId | None = None
-        """The orchestrator named in the latest request for rows, from which manifests and dataset objects are fetched. Any one can serve
-        them."""
+        """The orchestrator named in the latest request for rows, from which dataset manifests are fetched. Any one can serve them."""
         self._avoided: dict[str, float] = {}
         """Per dataset whose direct read failed, the event loop time until which only the data service is used."""
         self._late: dict[str, asyncio.Task[list[ColumnData] | None]] = {}
@@ -79,8 +78,7 @@ class DirectTransfer:
         self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.replica_holder_distrust_s
 
     async def _in_time(self, ref: RowsRef) -> list[ColumnData] | None:
-        """Read a microbatch's rows from the table's web server, bypassing the data service; ``None`` = the server is not allowed or too
-        slow."""
+        """Read a microbatch's rows straight from the table's web server; ``None`` = that server is not allowed or too slow."""
         reading = asyncio.create_task(self._read(ref))
         try:
             await asyncio.wait({reading}, timeout=self._limits.direct_timeout_s)

@@ -106,7 +106,7 @@ class RemoteTables:
             making.exception()  # Perhaps nobody waits for it any more.
 
     async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
-        """Test-read one row group per column of a remote table while the client waits. Raises :class:`InvalidData`, and as :meth:`shard`."""
+        """Test-read one row group per column of a remote table, in limited time. Raises :class:`InvalidData`, and as :meth:`shard`."""
         assert manifest.origin is not None
         loop = asyncio.get_running_loop()
         end = loop.time() + self._limits.request_timeout_s / 2
@@ -215,8 +215,7 @@ class ShardMaker:
     def neighbours(
         self, run: Sequence[ShardSpan], at: int, known: Callable[[Sha256], bool]
     ) -> Iterator[tuple[ShardSpan, bytes]]:
-        """Yields the shards next to the one just built (``run[at]``) that its row groups also contain, with their bytes, except ``known``
-        ones."""
+        """Yields the shards beside the one just built (``run[at]``) that need no further download, except ``known`` ones."""
         here = sum(map(len, self._groups.values()))
         for side in (range(at + 1, len(run)), range(at - 1, -1, -1)):
             needed = run[at].count
@@ -279,7 +278,7 @@ def read_some(blocks: BlockCache, origin: Origin, column: Column, limits: Limits
 def chosen_rows(
     bits: bytes, held_out: bool, first: int, count: int, at_once: int = _BITS_AT_ONCE
 ) -> tuple[int, NDArray[np.bool_]]:
-    """Locates ``count`` training or validation rows, from number ``first``, by the bitmap ``bits``: returns a table row and a mask from it."""
+    """Finds ``count`` rows of a split, from its row ``first``, in the validation bitmap: returns a table row and a mask from there."""
     at = seen = 0
     begin = -1
     parts: list[NDArray[np.bool_]] = []

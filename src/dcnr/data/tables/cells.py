@@ -66,7 +66,7 @@ class Cells:
         self._thousands = 0
         """Number of this csv column's cells such as ``1.234``, whose point or comma may be a decimal mark or a thousands separator."""
         self._has_large = False
-        """Whether this csv column has a number of 1000 or more without a thousands separator, which suggests that ``1.234`` is a fraction."""
+        """Whether this csv column has a number of 1000 or more without a thousands separator, a sign that ``1.234`` is a fraction."""
         self.repeats_name = False
         """Whether a cell of this csv column equals its name, a sign that the header is repeated or is really a row of data."""
         self._first: dict[str, Cell] = {}
@@ -231,8 +231,7 @@ class Cells:
 
     @property
     def text(self) -> str | None:
-        """One of this csv column's cells if most are text, to show why it is left out; '' if the column is empty; ``None`` if it is
-        numeric."""
+        """A cell of this csv column if most are text, to show why it is left out; '' = the column is empty, ``None`` = numeric."""
         if self._counts["texts"] > self._counts["numbers"] + self._counts["booleans"]:
             return self._first["texts"][1]
         empty = self._rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
@@ -257,8 +256,7 @@ class Cells:
         return mask
 
     def check(self, missing_allowed: bool) -> None:
-        """Raises :class:`InvalidData` if this csv column has a cell that is no number, or is missing or infinite without
-        ``missing_allowed``."""
+        """Raises :class:`InvalidData` if a cell of this csv column is no number. ``missing_allowed``: accept missing and infinite ones."""
         hint = (
             f"(`dcnr data add --without {quote(self._column)}` leaves the column out, {numbering(self._name)}; "
             "remove a row that is no data, such as a total)"
@@ -294,7 +292,7 @@ class Cells:
         return self._rows
 
     def take(self, dtype: str, exact: bool) -> NDArray[Any]:
-        """Returns and frees this csv column's values. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
+        """Returns and frees a csv column's values. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
         if cell := self._first.get(f"beyond {dtype}"):
             raise InvalidData(f"{self._place(cell)}: {cell[1]} is beyond {dtype}")
         if exact and dtype != "int64" and (cell := self.rounded(dtype)):
@@ -327,7 +325,7 @@ class Labels:
         """First cells of a class column that are ``missing`` or equal the column's ``name`` (a repeated header), for error messages."""
 
     def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
-        """Append a batch of a class column's cells, with line numbers if known. Raises :class:`InvalidData` for too many different labels."""
+        """Append a batch of a class column's cells, with line numbers if known. Raises :class:`InvalidData` for too many classes."""
         numbers = self._numbers
         known = len(numbers)
         piece = [numbers.setdefault(text.strip(), len(numbers)) for text in texts]

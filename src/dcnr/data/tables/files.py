@@ -338,4 +338,3 @@ READERS: Mapping[str, Callable[[Path, TableOptions], Contents]] = {
     **dict.fromkeys(SEPARATED, read_csv),
     **dict.fromkeys(PARQUET, read_parquet),
 }
-"""Readers by the extension of a file's name."""

@@ -77,7 +77,7 @@ class TableOptions:
     named: tuple[str, ...] = ()
     """Table columns that the model reads under their own names. They never count as a pandas index, and ranges (``a..d``) skip them."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Per column, class labels whose indexes are fixed by earlier data. Text there is read as classes, and so are numbers that are labels."""
+    """Per column, class labels with indexes fixed by earlier data. Text there is read as classes, and so are numbers that are labels."""
     decimal: str = ""
     """The decimal mark of csv files, if other files of the dataset show it."""
 

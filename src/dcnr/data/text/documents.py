@@ -93,8 +93,7 @@ class Unreadable(InvalidData):
 
 @dataclass(slots=True)
 class Corpus:
-    """The documents of a text dataset, streamed from its files on each pass. ``text_field``: in records. ``invalid_utf8``: refuse or
-    replace."""
+    """A text dataset's documents, streamed from files on each pass. ``text_field``: of records. ``invalid_utf8``: refuse or replace."""
 
     files: Sequence[Path]
     text_field: str = ""
@@ -167,8 +166,7 @@ class Corpus:
             yield pending, True
 
     def _recognize(self, path: Path, beginning: str) -> None:
-        """Notes that a text file looks like JSON or a table; raises :class:`InvalidData` for extensions like ``.json``, unless they are
-        mixed."""
+        """Notes that a text file looks like JSON or a table, or refuses it if named ``.json`` or the like. Not among mixed extensions."""
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
         resembles, remedy = structure(beginning)
@@ -343,7 +341,7 @@ def _refuse_other_kinds(path: Path, data: bytes) -> None:
 
 
 def _replaced(text: str, data: bytes, encoding: str) -> int:
-    """Counts the invalid byte sequences that became U+FFFD when ``data`` was decoded to ``text``, without any U+FFFD that it already had."""
+    """Counts the invalid byte sequences that became U+FFFD when ``data`` was decoded to ``text``, not those that it already had."""
     return text.count("\ufffd") - data.count("\ufffd".encode(encoding))
 
 

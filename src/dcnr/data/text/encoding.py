@@ -31,7 +31,7 @@ Span = tuple[str, bool, bool]
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """Tokens of a batch of document parts. ``parts``: (token count, ends its document) for each. ``changed``: how many do not round-trip."""
+    """Tokens of a batch of document parts. ``parts``: (token count, ends its document) each. ``changed``: how many do not round-trip."""
 
     tokens: Tokens
     parts: list[tuple[int, bool]]
@@ -71,8 +71,7 @@ def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
 
 
 def _parts(pieces: Iterable[Chunk], tokenizer: Tokenizer) -> Iterator[Span]:
-    """Regroups streamed text into parts that can be tokenized independently, cutting long documents where that changes no token, if
-    possible."""
+    """Regroups streamed text into parts to tokenize independently, cutting long documents where that changes no token, if possible."""
     text = ""
     begins = True
     for piece, last in pieces:

@@ -15,7 +15,7 @@ PYTHON_CORPUS_BYTES_MIN = 5_000_000
 
 
 def python_corpus() -> list[Path]:
-    """Returns the demo's training text: the source files of Python's standard library, without tests and data tables, in a fixed order.
+    """Lists sample text for demos and benchmarks: the sources of Python's standard library, without tests and data, in a fixed order.
 
     Raises :class:`InvalidData` if they have less than 5 MB, because some systems install the library compiled or in parts.
     """

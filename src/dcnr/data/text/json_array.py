@@ -82,8 +82,7 @@ class _ArrayScanner:
         self._position = position
 
     def _read_more(self) -> bool:
-        """Read more JSON text, at least doubling the unparsed buffer so that a long value is parsed only a few times; ``False`` = end of
-        file."""
+        """Read more JSON, at least doubling the unparsed buffer so that a long value is parsed few times; ``False`` = end of file."""
         text = self._text[self._position :]
         before = len(text)
         for more in self._texts:

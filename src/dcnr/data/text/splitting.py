@@ -30,7 +30,7 @@ SHOWN_CHARACTERS = 200
 
 
 def draw_of(piece: bytes) -> tuple[int, int]:
-    """Hashes a chunk of text into a bucket, which decides between training and validation, and a rank for the tokenizer's training sample."""
+    """Hashes a text chunk to a bucket, which decides between training and validation, and a rank for the tokenizer's training sample."""
     number = int.from_bytes(hashlib.blake2b(piece, digest_size=8).digest(), "big")
     return number % DRAWS, number // DRAWS
 
@@ -68,7 +68,7 @@ class HoldOut:
 
 
 def _place(text: str, target: int) -> int:
-    """Returns where to cut a document into training and validation text: at the next line or word boundary from ``target``, if one is near."""
+    """Returns where to cut a document into training and validation text: at the next line or word boundary from ``target``, if near."""
     for border in (_LINE, _WORD):
         boundary = border.search(text, target, target + CUT_CHARACTERS_LATER)
         if boundary is not None and boundary.end() < len(text):
@@ -92,10 +92,8 @@ class CorpusScan:
     beginning: str
 
     def divide(self, split: float) -> HoldOut:
-        """Choose the validation text: whole documents with about ``split`` of all bytes, or else the end of the largest.
-
-        If documents fall into two or more hash buckets, neither split is empty.
-        """
+        """Choose the validation text: whole documents with about ``split`` of all bytes, or else the end of the largest. If documents fall
+        into two or more hash buckets, neither split is empty."""
         chosen = np.zeros(DRAWS, dtype=np.bool_)
         buckets = np.flatnonzero(self.sizes)
         if split == 0.0 or self.documents < 2:

@@ -71,7 +71,7 @@ def load_analysed(source: Path | str) -> Network:
 
 
 def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
-    """Parse and validate YAML text. Returns the model, or ``None``, and all problems."""
+    """Parse and validate a model file's text. Returns the model, or ``None``, and all problems."""
     parser = _FileParser(file)
     definition = parser.definition(text)
     if definition is None:
@@ -275,8 +275,7 @@ class _FileParser:
         )
 
     def _read(self, root: _Map, key: str, read: Callable[[_Map], _Entry | None]) -> Iterator[_Entry]:
-        """Yields the parsed entries of a model file's list ``key``, such as ``nodes``. Invalid ones are skipped, and their problems
-        recorded."""
+        """Yields the parsed entries of a model file's list ``key``, such as ``nodes``. Invalid ones are reported and skipped."""
         listed = root.entries.get(key)
         if listed is None or (isinstance(listed, _Text) and listed.null):
             return
@@ -477,8 +476,7 @@ def _sorted(problems: list[str], file: str) -> list[str]:
 
 
 def _text(source: Path | str) -> str:
-    """Returns the text of a model file (``Path``) or the given YAML, checked for encoding and size. Reads at most one byte beyond the
-    limit."""
+    """Returns the text of a model file or YAML string, checked for encoding and size. Reads at most one byte beyond the limit."""
     name = ""
     if isinstance(source, str):
         # A lone surrogate becomes invalid UTF-8, which is refused below.

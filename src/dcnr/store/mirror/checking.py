@@ -87,8 +87,7 @@ class _Walk:
         self._findings[key] = Finding(key=key, problem=problem, has_copy=has_copy)
 
     async def _object(self, key: str) -> bytes | None:
-        """Record whether a store object, or one that it references, is missing or damaged. Returns a small one's good bytes from either
-        store."""
+        """Check a store object, and those that it references, for loss and damage. Returns a small one's good bytes from either store."""
         if key in self._seen:
             return None
         self._seen.add(key)

@@ -23,8 +23,7 @@ async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:
 
 
 async def _contents(store: Store) -> dict[str, str]:
-    """Describes each session, dataset, release, member and charter of a store, for comparison. Sessions go by their ids before any
-    failover."""
+    """Describes each session, dataset, release, member and charter of a store, for comparison. Sessions go by their pre-failover ids."""
     lineage, items, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
     keys = sorted(await listed(store))
     for key in keys:

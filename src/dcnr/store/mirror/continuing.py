@@ -27,7 +27,7 @@ from dcnr.store.mirror.objects import copy, exists, first, read
 
 
 async def lineage_of(store: Store, peer: PeerId, tell: Callable[[str], None]) -> Lineage:
-    """Returns the failover history of the store that orchestrator ``peer`` will use. A mirror is promoted first; ``tell`` gets the report."""
+    """Returns the failover history of the store that orchestrator ``peer`` opens. A mirror is promoted first; ``tell`` gets the report."""
     lineage = Lineage(stores=await markers.stores_of(store))
     if not lineage.continued:
         return lineage
@@ -105,7 +105,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
 
 
 async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base, ...]:
-    """Copy a session's intact checkpoints to its new id after a store failover, and return them: the live ones, and dropped ones as spares."""
+    """Copy a session's intact checkpoints to its new id after a store failover, and return them: live ones, and dropped ones as spares."""
     commits: list[Base] = []
     for commit in reversed(log.valid):
         keep = commit in log.state.commits or len(commits) < CHECKPOINTS_KEPT

@@ -94,8 +94,7 @@ class Copier:
         return {key for key in await objects.listed(store, self._prefixes) if not key.startswith(self._without)}
 
     async def round(self, keys: set[str]) -> list[str]:
-        """Run one replication round for the store's ``keys``. Returns why the mirror is incomplete. Raises ``StoreError``,
-        ``ContinuedElsewhere``."""
+        """Copy the store's ``keys`` to the mirror. Returns why it is still incomplete. Raises ``StoreError`` and ``ContinuedElsewhere``."""
         await still_a_mirror(self._mirror)
         self._listed, self._problems = keys, []
         if self._mirrored is None:
@@ -151,8 +150,7 @@ class Copier:
             raise Damaged(f"{key} is damaged in the store") from error
 
     def _has(self, key: str) -> bool:
-        """Whether the mirror has an object. Equal weights of a release, which may be deleted, only count if the store has no other copy
-        either."""
+        """Whether the mirror has an object. A release's equal weights, which may be deleted, count only if the store lacks ``key`` too."""
         return key in self.mirrored or (key not in self._listed and release.shared_key(key) in self.mirrored)
 
     async def _delete(self, keys: Collection[str]) -> None:
@@ -228,7 +226,7 @@ class Copier:
         return keys if all(map(self._has, keys)) else None
 
     async def _entries(self, session: _SessionCopy, last: int) -> None:
-        """Copy a session's log to the mirror up to index ``last``, stopping before a live checkpoint that the mirror does not have in full."""
+        """Copy a session's log to the mirror up to index ``last``, stopping before a live checkpoint that is incomplete there."""
         id, now = session.stored.session, session.stored.state
         needed = {} if now.status == "deleted" else {commit.manifest: commit for commit in now.commits}
         while session.copied.state.last < last:
@@ -268,7 +266,7 @@ class Copier:
     # --- releases, and other things that were deleted -------------------------------------------------------
 
     async def _known_releases(self) -> None:
-        """Retry copying all releases in the mirror's release log: some may have been damaged in the store when their entries were copied."""
+        """Retry copying the releases in the mirror's log: some may have been damaged in the store when their log entries were copied."""
         while (entry := release.entry_key(self._release_entries + 1)) in self.mirrored:
             self._releases.take(await self._mirror.get(entry))
             self._release_entries += 1

@@ -42,8 +42,7 @@ def hash_in(key: str) -> Sha256 | None:
 
 
 def roots(keys: Iterable[str]) -> list[str]:
-    """Returns the store keys from which mirroring starts, sessions aside: not mere parts of others. Log entries come last, as they refer
-    back."""
+    """Returns the keys to mirror for their own sake, except sessions'. Numbered ones come last, as they may reference the others."""
     return sorted((key for key in keys if not _PARTS.match(key)), key=lambda key: (bool(_NUMBER.fullmatch(key)), key))
 
 

@@ -18,7 +18,7 @@ class ReplayedLog:
         self.session = session
         self.state = SessionState()
         self.valid: tuple[Base, ...] = ()
-        """The session's checkpoints that were committed and never invalidated, oldest first, also those that the store has since dropped."""
+        """The session's checkpoints that were committed and never invalidated, oldest first, also those that were dropped since."""
 
     @property
     def next_key(self) -> str:
@@ -29,8 +29,7 @@ class ReplayedLog:
         return copy.copy(self)
 
     def take(self, data: bytes) -> Sha256 | None:
-        """Apply a session's next log entry. Returns the hash of the checkpoint manifest that it names, if any. Raises ``ProtocolError``
-        unchanged."""
+        """Apply a session's next log entry, and return the checkpoint manifest it names. Raises ``ProtocolError`` without a change."""
         entry, before = Entry.from_bytes(data), self.state
         self.state = apply_entry(before, entry)
         if entry.kind is Kind.COMMIT:
@@ -51,7 +50,7 @@ class ReplayedLog:
 
 
 async def states(store: Store, session: SessionId, manifest: Sha256 | None) -> frozenset[str]:
-    """Returns the store keys of a checkpoint's VNode states. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
+    """Store keys of a checkpoint's VNode states. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
     if manifest is None:
         return frozenset()
     parsed = CheckpointManifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)

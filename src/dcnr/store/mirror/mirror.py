@@ -68,8 +68,7 @@ class Mirror:
         self._changed = asyncio.Event()
         self._create = False
         self._stopped: set[_Lane] = set()
-        """The independently replicated parts of the store whose last round failed, so that the user is warned once, and told when all
-        recover."""
+        """The separately mirrored parts of the store whose last round failed, to warn the user once, and say when all have recovered."""
         self._opening: asyncio.Task[Store] | None = None
         self._freshness_written = -_FRESHNESS_S, -1
         """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
@@ -166,7 +165,7 @@ class Mirror:
         self._changed = asyncio.Event()
 
     async def _pause(self, lane: _Lane, seconds: float) -> None:
-        """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but never enough to keep the store busy."""
+        """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store."""
         least_s = self._limits.mirror_interval_s / 10
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
@@ -194,8 +193,7 @@ class Mirror:
         )
 
     async def caught_up(self, part: str) -> MirrorState:
-        """Wait briefly until the mirror has caught up with the store's ``part``, ``community`` or ``work``. Returns its status: 0 s lag if
-        it has."""
+        """Wait briefly until the mirror has the store's current ``community`` or ``work`` objects. Returns its status (then 0 s lag)."""
         lane, asked_at = self._community if part == "community" else self._work, asyncio.get_running_loop().time()
         lane.asked.set()
         with suppress(TimeoutError):
