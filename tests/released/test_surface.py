@@ -7,6 +7,7 @@ import importlib
 import importlib.util
 import inspect
 import json
+import os
 import re
 import subprocess
 import sys
@@ -21,7 +22,9 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client import blocking, connect
 from dcnr.config import LIMITS, Limits
+from dcnr.inference.outputs import TokenChunk
 from tests.released import FOLDER, SOURCES, SURFACE
+from tests.sources import SRC
 
 NODE_TYPES = {
     "dcnr.adapters.torch.library": "LIBRARY",
@@ -129,6 +132,25 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
     """It may have been running since before an upgrade."""
     spec = importlib.util.find_spec(module)
     assert "__main__" in spec.loader.get_code(module).co_consts
+
+
+@pytest.mark.parametrize("module", ["dcnr.roles.contributing", "dcnr.roles.serving"])
+def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(module, tmp_path) -> None:
+    """The server has the released modules in memory, and finds the child's new file."""
+    with tarfile.open(SOURCES["20ec03c"]) as archive:
+        archive.extractall(tmp_path, filter="data")
+    server = f"""
+import importlib, sys, dcnr.config, dcnr.roles
+dcnr.__path__[:], dcnr.roles.__path__[:] = [{str(SRC / "dcnr")!r}], [{str(SRC / "dcnr" / "roles")!r}]
+sys.orig_argv = [sys.executable, "-c", "print('new interpreter')"]
+importlib.import_module({module!r})
+"""
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / "src")}
+    assert subprocess.check_output([sys.executable, "-c", server], env=environment, text=True) == "new interpreter\n"
+
+
+def test_a_chunk_of_a_stream_names_an_untrusted_pnode_as_released() -> None:
+    assert TokenChunk(fingerprint="", peer="a", certified=False).stranger == "a"
 
 
 def test_a_former_module_name_runs_as_a_program() -> None:

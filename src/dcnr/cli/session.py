@@ -411,7 +411,8 @@ def _read(run: Run) -> ComparedSession:
 
     info, files = run.info(), run.files()
     record = Record.from_bytes(files.record)
-    recipe = asdict(trained(record.recipe, map(Entry.from_bytes, files.entries)))
+    recipe: dict[str, Any] = {"steps": 0}  # It is shown first.
+    recipe |= asdict(trained(record.recipe, map(Entry.from_bytes, files.entries)))
     for part in ("optimizer", "schedule"):
         choices = recipe.pop(part)
         recipe |= {part: choices.pop("kind"), **choices}

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, fields
 
 from torch import Tensor
 
 from dcnr.inference.sampler import Sampler, draw, logprobs
 from dcnr.protocol.inference import Sampling, TokenLogprobs
+
+_SETTINGS = tuple(field.name for field in fields(Sampling))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,4 +54,7 @@ def process_logits(logits: Tensor, queries: Sequence[TokenQuery], vocabulary: in
 
 
 def _sampler(query: TokenQuery) -> Sampler:
-    return Sampler(**asdict(query.sampling), prompt=query.prompt, answer=query.answer, suppressed=query.suppressed)
+    settings = {
+        name: getattr(query.sampling, name) for name in _SETTINGS
+    }  # Much faster than asdict, and this runs per token.
+    return Sampler(**settings, prompt=query.prompt, answer=query.answer, suppressed=query.suppressed)

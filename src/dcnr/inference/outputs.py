@@ -23,3 +23,5 @@ class TokenChunk(Answered):
     def untrusted_peer(self) -> str:
         """The PNode's id if it is untrusted, else ''."""
         return "" if self.certified else self.peer
+
+    stranger = untrusted_peer  # The released name.

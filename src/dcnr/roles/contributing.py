@@ -15,6 +15,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, BinaryIO
 
+# A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
+if "dcnr.moved" not in sys.modules:
+    os.execv(sys.executable, sys.orig_argv)
+
 from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
 from dcnr.pnode.data_parallel import tasks

@@ -14,6 +14,10 @@ import threading
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
+# A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
+if "dcnr.moved" not in sys.modules:
+    os.execv(sys.executable, sys.orig_argv)
+
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError
 from dcnr.inference.pipes import Pipes

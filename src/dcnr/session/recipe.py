@@ -422,7 +422,7 @@ only placed on PNodes that have announced the features that it needs. A PNode an
 
 def _json(choices: Any) -> dict[str, Any]:
     """Serializes a recipe, optimizer or schedule, without the added fields that have their ``before`` value."""
-    values = ((part, getattr(choices, part.name)) for part in fields(choices))
+    values = ((part, getattr(choices, part.name)) for part in sorted(fields(choices), key=lambda f: f.name != "steps"))
     return {
         part.name: _json(value) if is_dataclass(value) else value
         for part, value in values
