@@ -38,7 +38,7 @@ def tokenizer() -> Any:
 @dataclass(frozen=True, kw_only=True)
 class Piece(Answered):
     fingerprint: str = "weights-class"
-    stranger: str = ""
+    untrusted_peer: str = ""
 
 
 def logprobs_of(token: int, top: int) -> TokenLogprobs:
