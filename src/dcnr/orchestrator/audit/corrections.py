@@ -20,7 +20,7 @@ class Corrections:
     def __init__(self, session: Session, placing: Placing, reports: Reports) -> None:
         self._session, self._placing, self._reports = session, placing, reports
         self._pending: list[WrongResult] = []
-        """Wrong results whose steps are not withdrawn in the log yet."""
+        """Findings of failed audits whose rollback is not in the session log yet. The snapshots that they return to must be kept."""
 
     @property
     def steps(self) -> StepMachine | None:
@@ -54,7 +54,7 @@ class Corrections:
             self._reports.finish_steps()
 
     def roll_back(self, fault: WrongResult) -> None:
-        """Roll back to the newest checkpoint before the PNode's first unaudited step or, if that is deleted, to the interval's start."""
+        """Roll back after a failed audit: to the newest checkpoint before the PNode's first unaudited step, or else to ``fault.base``."""
         self.readmit_later()
         self._session.effects.flows.start(self._undo(fault))
 
@@ -62,7 +62,7 @@ class Corrections:
         self._placing.readmit_later()
 
     async def _undo(self, fault: WrongResult) -> None:
-        """Withdraw the wrong steps, and keep the rollback's base from being deleted while the log is written."""
+        """Invalidate the steps that a wrong result has influenced, and keep the snapshot before them from being deleted meanwhile."""
         self._pending.append(fault)
         try:
             await self._withdraw(fault)
@@ -95,14 +95,14 @@ class Corrections:
             self._placing.roll_back()
 
     def _is_in_effect(self, fault: WrongResult) -> bool:
-        """Whether a wrong result is still part of the session, because no rollback has withdrawn its step."""
+        """Whether a wrong result is still part of the session, because no rollback has undone its step."""
         session = self._session
         later = fault.instance != session.state.instance
         return session.phase in ONGOING and not (later and session.state.base.step < (fault.counted or fault.step))
 
     def kept(self, step: int) -> list[int]:
-        """Steps of the states to which the session can return. The initial state is one of them as long as the oldest commit is not
-        much newer. Otherwise a PNode that is found late could undo all training."""
+        """Steps of the checkpoints to which a failed audit can roll the session back. The initial state (0) is one of them only while the
+        first checkpoint exists. Otherwise a liar that is found late could undo all training."""
         commits = [commit.step for commit in self._session.state.commits]
         oldest = commits[0] if commits else step
         return [0, *commits] if oldest <= self._session.recipe.checkpoint_every else commits

@@ -20,13 +20,13 @@ class PartialSum:
     """One contributor's sum of the gradients of some microbatches."""
 
     given: dict[int, None] = field(default_factory=dict)
-    """The microbatches that are assigned to this sum, in the order in which they are computed."""
+    """The microbatches whose gradients a contributor is to add to this sum, in the order in which it computes them."""
     added: frozenset[int] = frozenset()
-    """The microbatches that the contributor has reported as added to this sum."""
+    """The microbatches whose gradients the contributor has reported as added to this gradient sum."""
     audit: bool = False
     """Whether this sum only recomputes another contributor's sum for an audit."""
     written: bool = False
-    """Whether the sum is complete and on its way to the updaters. It then counts until it is void, even if the contributor is lost."""
+    """Whether the contributor has written this gradient sum as shards. It then counts until it is voided, even if the contributor is lost."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -34,15 +34,15 @@ class Workload:
     """The microbatches and gradient sums of one contributor in one step."""
 
     sum: int = 1
-    """Number of the contributor's open sum, to which it adds gradients."""
+    """Sequence number of the contributor's open gradient sum, to which it currently adds. Sums with lower numbers are closed."""
     sums: dict[int, PartialSum] = field(default_factory=dict)
     """The contributor's gradient sums, by number."""
     repeated: dict[int, None] = field(default_factory=dict)
     """Microbatches of stragglers that this contributor computes speculatively."""
     computed: set[int] = field(default_factory=set)
-    """All microbatches that the contributor has computed, whether they were added or not."""
+    """All microbatches of the step that the contributor has computed, whether or not it has added their gradients to a sum."""
     revoked: dict[int, int] = field(default_factory=dict)
-    """Microbatches that are being taken from this contributor, with the number of the first work order without them; 0 = not sent."""
+    """Microbatches that this contributor must give up to a faster one, with the number of its first work order without them; 0 = unsent."""
 
     def unfinished(self) -> list[int]:
         """The contributor's own microbatches that it has yet to compute, in order."""
@@ -96,18 +96,18 @@ class MicrobatchAssignment:
         self.count = count
         self.shards = shards
         self.waiting = list(range(count))
-        """The microbatches that are not assigned to anybody, ascending."""
+        """The step's microbatches that are not assigned to any contributor, ascending."""
         self.workloads: dict[PeerId, Workload] = {}
         self.changed: dict[PeerId, None] = {}
         """Contributors whose work orders have changed since they were sent."""
         self.written: list[WrittenSum] = []
-        """Newly completed gradient sums. The caller removes them."""
+        """Queue of the gradient sums that contributors have just completed. The step takes them from here into its reduction."""
         self._counted = 0
-        """Number of microbatches in complete sums."""
+        """Number of the step's microbatches that are in complete gradient sums. The step is computed when all are."""
         self._heirs: dict[int, PeerId] = {}
-        """Per revoked microbatch, the contributor that will get it."""
+        """Per microbatch that is being taken from a straggler, the contributor that has computed it speculatively and will get it."""
         self._last_sums: dict[PeerId, int] = {}
-        """Per lost contributor, the number of its newest sum. It may still add to that sum when it is back."""
+        """Per lost contributor, the number of its newest gradient sum. If it returns, it gets a higher one, since it may still add to that."""
 
     # --- who is there ---------------------------------------------------------------------------------------
 
@@ -174,7 +174,7 @@ class MicrobatchAssignment:
         self.changed[peer] = None
 
     def give(self, peer: PeerId, count: int) -> None:
-        """Let a contributor compute the next microbatches that wait."""
+        """Assign the next ``count`` unassigned microbatches to a contributor."""
         for number in self.waiting[:count]:
             self._give(peer, number)
         del self.waiting[:count]
@@ -204,7 +204,7 @@ class MicrobatchAssignment:
     # --- audits -----------------------------------------------------------------------------------------------
 
     def audit(self, peer: PeerId, sum: Ranges) -> PartialSum:
-        """Let a free contributor recompute another one's sum for an audit."""
+        """Assign to an idle contributor the microbatches of another one's gradient sum, to recompute it for an audit."""
         workload = self.workloads[peer]
         partial = workload.sums[workload.sum] = PartialSum(
             given=dict.fromkeys(microbatches(sum, self.count) or ()), audit=True
@@ -229,7 +229,7 @@ class MicrobatchAssignment:
     # --- reports of contributors ----------------------------------------------------------------------------
 
     def record(self, peer: PeerId, number: int, reported: Sequence[m.Sum], computed: Iterable[int]) -> bool:
-        """Record a contributor's sums after the work order ``number``. Returns ``False`` if it has added an unassigned microbatch."""
+        """Record a contributor's report on work order ``number``. Returns ``False`` if a sum is malformed or has unassigned microbatches."""
         workload = self.workloads[peer]
         workload.computed.update(computed)
         if not self._take(peer, reported):
@@ -239,7 +239,7 @@ class MicrobatchAssignment:
             if revoked not in added and 0 < since <= number:
                 del workload.revoked[revoked]
                 self._pass_on((revoked,))
-        # What is repeated here and finished first moves here, if the other one agrees.
+        # A microbatch that was computed speculatively moves here, once its contributor confirms that it has not added it.
         for repeated in [number for number in workload.repeated if number in workload.computed]:
             self._revoke(repeated, peer)
         return True
@@ -274,7 +274,7 @@ class MicrobatchAssignment:
         return len(reported.slices) in (0, self.shards) and all(each.is_valid() for each in reported.slices)
 
     def _drop(self, peer: PeerId, number: int) -> None:
-        """Cancel a contributor's speculative microbatch, because another one has added it."""
+        """Cancel a contributor's speculative computation of a microbatch, because another one has computed it."""
         self.workloads[peer].repeated.pop(number, None)
         self.changed[peer] = None
 
@@ -311,7 +311,7 @@ class MicrobatchAssignment:
         workload.revoked = {revoked: since or number for revoked, since in workload.revoked.items()}
 
     def unwritten(self, peer: PeerId) -> list[PartialSum]:
-        """The closed sums that a contributor has not written yet."""
+        """The gradient sums that a contributor was told to close, but has not written as shards yet."""
         workload = self.workloads.get(peer, Workload())
         return [
             partial
@@ -335,5 +335,5 @@ class MicrobatchAssignment:
 
     @property
     def complete(self) -> bool:
-        """Whether the complete sums cover every microbatch of the step."""
+        """Whether the contributors' complete gradient sums cover every microbatch of the step."""
         return self._counted == self.count

@@ -43,17 +43,17 @@ class _WeightShard:
     """Whether the shard belongs to full weights, not to a delta."""
     holders: dict[PeerId, None] = field(default_factory=dict)
     sent: int = 0
-    """Number of downloads of this shard that were ordered."""
+    """Number of downloads of this weight shard that were ordered. The shard with the fewest is sent first."""
     waiting: set[PeerId] = field(default_factory=set)
     queue: list[tuple[bool, bytes, PeerId]] = field(default_factory=list)
-    """Heap of the PNodes that wait for this shard. It may also hold some that no longer do."""
+    """Heap of the PNodes that wait to download this weight shard, directly reachable ones first. It may hold some that no longer wait."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Recipient:
     wanted: list[_WeightShard] = field(default_factory=list)
     getting: dict[_WeightShard, tuple[OrderId, PeerId]] = field(default_factory=dict)
-    """The recipient's downloads in progress, each with its order and its source."""
+    """The weight shards that this PNode is downloading, each with its transfer order and the PNode that sends it."""
     failing: bool = False
     """Whether the recipient's last download failed. It then gets one shard at a time, so that it does not occupy all sources."""
     pausing: bool = False
@@ -69,7 +69,7 @@ class WeightBroadcast:
         self._sending: Counter[tuple[PeerId, bool]] = Counter()
         """Uploads in progress per source. Full weights count separately, so that a step does not wait for a PNode that joins."""
         self._free: dict[PeerId, None] = {}
-        """Sources that may have something to send."""
+        """The PNodes whose chance to upload a weight shard has changed, so that the next ``advance`` looks for downloads for them."""
 
     def published(self, updater: PeerId, weights: m.Weights) -> None:
         for each in weights.slices:
@@ -78,7 +78,7 @@ class WeightBroadcast:
         self._free[updater] = None
 
     def keep(self, weights: Iterable[m.Weights]) -> None:
-        """Forget all shards except those of ``weights`` and those that a recipient still wants."""
+        """Forget all weight shards except those of ``weights`` and those that a PNode still has to download."""
         self._objects = {each: self._objects[each] for one in weights for each in one.slices} | {
             shard.object: shard for receiver in self._receivers.values() for shard in receiver.wanted
         }
@@ -105,7 +105,7 @@ class WeightBroadcast:
                 self._queue(other, receiver)
 
     def end(self) -> None:
-        """Cancel all downloads."""
+        """Cancel all downloads of weight shards."""
         for peer, receiver in self._receivers.items():
             self._give_up(peer, receiver, set(receiver.wanted))
         self._receivers = {}
@@ -138,7 +138,7 @@ class WeightBroadcast:
             heapq.heappush(shard.queue, (not self._topology.reachable(peer), place, peer))
 
     def advance(self) -> None:
-        """Order the downloads that free sources can serve."""
+        """Order downloads of weight shards from the PNodes that have them and have upload slots free."""
         free, self._free = self._free, {}
         awaited = [shard for shard in self._objects.values() if shard.waiting] if free else []
         if not awaited:

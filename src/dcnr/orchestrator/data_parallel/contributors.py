@@ -20,7 +20,7 @@ class Contributor:
 
     throughput: Throughput = field(default_factory=Throughput)
     ready: bool = False
-    """Whether the contributor has answered the invitation for the newest placement."""
+    """Whether the contributor has accepted the invitation for the session's newest placement."""
     refusal: str = ""
     """The contributor's reason for refusing the session; '' = it has not refused."""
     retry_scheduled: bool = False
@@ -85,7 +85,7 @@ def is_well_formed(message: m.Contribution, recipe: Recipe) -> bool:
 
 
 def _fits(message: m.StepContribution, count: int) -> bool:
-    """Whether the report about one step is possible with ``count`` microbatches per step."""
+    """Whether a contributor's report about one step is possible with ``count`` microbatches per step."""
     numbers = [each.number for each in message.sums]
     # Each of its sums has another microbatch, and the owner has to be able to number the next one.
     sums = len(set(numbers)) == len(numbers) <= count and all(0 < number < 2**31 for number in numbers)

@@ -27,11 +27,11 @@ class Throughput:
 
     threads: int = 1
     seconds: float = 0.0
-    """Running mean of the seconds per microbatch; 0 = unknown."""
+    """Exponential moving average of the contributor's seconds per microbatch; 0 = unknown."""
     upload_s: float = 0.0
     """Seconds that the contributor needs to upload one gradient sum; 0 = unknown."""
     progress_at: Instant = Instant(0.0)
-    """The time at which the contributor last finished a microbatch, or was assigned its first one."""
+    """The time at which the contributor last finished a microbatch, or got work while idle. Its lateness is measured from there."""
 
     def measured(self, seconds: float, now: Instant) -> None:
         seconds = (
@@ -104,8 +104,8 @@ def _give(
     quota: Quota,
     busy: Collection[PeerId],
 ) -> None:
-    """Assign waiting microbatches so that all sums would arrive together. A contributor with a slow uplink therefore stops earlier, and one
-    that would make the step longer gets nothing."""
+    """Assign microbatches in such shares that all contributors' gradient sums would arrive together. One with a slow uplink therefore stops
+    earlier, and one that would make the step longer gets nothing."""
     unfinished = {peer: len(assignment.workloads[peer].unfinished()) for peer in speeds}
     rates = {peer: (_sending_s(assignment, peer, speed), speed.rate(usual_s)) for peer, speed in speeds.items()}
     # Nobody is left without work for the sake of one that may hang.

@@ -18,7 +18,7 @@ class UpdaterRecruiting:
         self._session, self._moves = session, moves
         self._next_attempt_at = session.effects.now
         self._attempts = 0
-        """Number of attempts in the current placement, for exponential backoff."""
+        """Number of attempts to add a second updater to the current placement, for exponential backoff."""
 
     def begin(self) -> None:
         self._attempts = 0

@@ -29,7 +29,7 @@ class ReducedStep(Protocol):
     def updaters(self) -> Sequence[PeerId]: ...
 
     def reducers(self) -> Sequence[PeerId]:
-        """The PNodes that can be reducers."""
+        """The contributors that may add up the gradient shards of others in this step."""
 
     def void(self, microbatches: Ranges) -> None:
         """Recompute these microbatches, because their gradient sum is lost."""
@@ -41,7 +41,7 @@ class ReducedStep(Protocol):
         """Discard all sums of a contributor, and drop it from the step."""
 
     def doubt(self, peer: PeerId) -> None:
-        """Count against a PNode that it has delayed the step."""
+        """Record a strike against a PNode that has delayed the step. An untrusted one is excluded if that recurs."""
 
     def later(self, then: Callable[[], None]) -> None:
         """Call ``then`` when a failed transfer may be retried."""
@@ -54,11 +54,11 @@ class _SumShard:
     object: m.Slice
     microbatches: Ranges
     digest: Sha256 = Sha256("")
-    """The hash of the shard's values that its maker has signed; empty = the maker is trusted."""
+    """Hash of the gradient shard's values as signed by its untrusted contributor, for the reducer to check; empty = it is trusted."""
     maker: PeerId | None
-    """The PNode that made the shard; ``None`` = it is lost."""
+    """The contributor or reducer that computed this gradient shard, and alone sends it; ``None`` = that PNode is lost."""
     at: set[PeerId]
-    """The PNodes that have the shard."""
+    """The PNodes that hold a copy of this gradient shard."""
     sending: dict[PeerId, OrderId | None] = field(default_factory=dict)
     """The shard's open transfers, by destination; ``None`` = the transfer has failed and is retried later."""
     failures: Counter[PeerId] = field(default_factory=Counter)
@@ -72,12 +72,12 @@ class _TreeNode:
     parent: _TreeNode | None
     children: list[_TreeNode] = field(default_factory=list)
     shards: dict[Ranges, _SumShard] = field(default_factory=dict)
-    """The shards of contributors' sums that are sent directly to this tree node."""
+    """The contributors' gradient shards that are sent directly to this node of the reduction tree, by their microbatches."""
     reducer: PeerId | None = None
     adding: OrderId | None = None
     total: _SumShard | None = None
     sums: int = 0
-    """Number of contributors' sums in this subtree."""
+    """Number of contributors' gradient sums that enter the reduction tree at or below this node."""
 
     def inputs(self) -> list[_SumShard]:
         return [*self.shards.values(), *(child.total for child in self.children if child.total is not None)]
@@ -95,32 +95,32 @@ class TreeReduction:
     def __init__(
         self, step: ReducedStep, orders: TransferOrders, limits: Limits, *, number: int, shards: int, senders: int
     ) -> None:
-        """``number`` is the step, and ``senders`` the expected number of contributors."""
+        """Set up the reduction of training step ``number``, with one tree for each of ``shards``, for about ``senders`` contributors."""
         self._step, self._orders, self._limits = step, orders, limits
         self._number = number
         self._roots = [_TreeNode(index=index, parent=None) for index in range(shards)]
         self._direct = senders <= limits.direct_senders_most
         self._places: list[Sequence[_TreeNode]] = []
-        """Free leaf positions for further senders: one tree node per shard."""
+        """Unused positions in the reduction trees (one leaf per shard), for contributors that have not sent a gradient sum yet."""
         self._expected = senders
         self._place_of: dict[PeerId, Sequence[_TreeNode]] = {}
         self._involved = set(step.updaters())
-        """The PNodes that send, reduce or update."""
+        """The contributors, reducers and updaters of this gradient reduction. The loss of any other PNode does not affect it."""
         self._delivered: set[PeerId] = set()
-        """The PNodes that have delivered a shard to another one."""
+        """The PNodes that have sent a gradient shard successfully in this step. This helps to decide who is to blame for a failed transfer."""
         self._reached: set[PeerId] = set()
-        """The PNodes that have received a shard."""
+        """The PNodes that have received a gradient shard in this step, so that a failed transfer to them is blamed on its sender."""
         self._sums: dict[Ranges, tuple[PeerId, Sequence[_TreeNode]]] = {}
         self._complete = False
-        """Whether the sums in the reduction cover all microbatches."""
+        """Whether the gradient sums in the reduction cover all microbatches of the step, so that the reducers may add them."""
         self._changed: dict[_TreeNode, None] = {}
         self._without_reducer: dict[_TreeNode, None] = {}
         self._shunned: set[PeerId] = set()
-        """Reducers that have failed in this step."""
+        """Reducers that have failed in this step, and are not chosen again while others are left."""
         self._forgiving = False
         """Whether all reducers have failed, and a retry with them is scheduled."""
         self._blamed: Counter[PeerId] = Counter()
-        """Per sender, the number of reducers that it could not reach."""
+        """Per sender of gradient shards, how often it was blamed for not reaching a reducer. With too many, it is dropped from the step."""
         self._turn = number * shards
         """Round-robin counter by which reducers are chosen, also across steps."""
         self._received: dict[PeerId, list[Sha256]] = {}
@@ -145,7 +145,7 @@ class TreeReduction:
             self._count(node, 1)
 
     def _next_place(self) -> Sequence[_TreeNode]:
-        """The next free leaf position. If more PNodes send than expected, for example to a new owner, a tree for as many again is added."""
+        """The next free position in the reduction trees. If more PNodes send than expected, as after a takeover, the trees are doubled."""
         if not self._places:
             group = self._limits.reducer_fan_in
             senders = max(self._expected, len(self._place_of), group)
@@ -167,26 +167,26 @@ class TreeReduction:
         return {microbatches: peer for microbatches, (peer, _) in self._sums.items()}
 
     def _count(self, leaf: _TreeNode, sums: int) -> None:
-        """Count a sum that was added to or removed from a leaf, and discard the totals above it."""
+        """Count a gradient sum that was added to (1) or removed from (-1) a leaf of the reduction tree, and discard the totals above it."""
         for node in leaf.upwards():
             node.sums += sums
             self._drop_total(node)
 
     def complete(self) -> None:
-        """Let the reducers compute their totals, because the sums now cover every microbatch."""
+        """Let the reducers add up their shards, because the gradient sums now cover every microbatch of the step."""
         if not self._complete:
             self._complete = True
             self._changed |= dict.fromkeys(_below(self._roots))
 
     def summands(self) -> tuple[m.Summand, ...] | None:
-        """The inputs of the optimizer step, which cover each microbatch once per shard. ``None`` = not all updaters have them yet."""
+        """The gradient shards that the updaters add for the optimizer step, with each microbatch once. ``None`` = some have not arrived."""
         updaters = self._step.updaters()
         if not self._complete or not all(self._has_all(root, updaters) for root in self._roots):
             return None
         return tuple(summand for root in self._roots for summand in _summands(root))
 
     def lacking(self, updater: PeerId) -> int:
-        """The number of shards that an updater has yet to receive."""
+        """The number of gradient shards that an updater has yet to receive."""
         return sum(updater not in shard.at for root in self._roots for shard in root.inputs())
 
     # --- losses -------------------------------------------------------------------------------------------
@@ -342,7 +342,7 @@ class TreeReduction:
         """Decide whether the sender or the receiver ``peer`` is at fault for a failed transfer, and drop or replace it."""
         limits, failures, guilty = self._limits, shard.failures[peer], failure == LATE
         if node.reducer is None:
-            # Updaters are not replaced so soon. One that lacks what the other one has is.
+            # The receiver is an updater. If the other updater has the shard, the sender is not at fault, and failover handles it.
             guilty |= failures * limits.contribution_interval_s >= limits.summing_patience_s
             guilty &= shard.at.isdisjoint(self._step.updaters())
         elif not guilty and failures >= limits.exchange_attempts:

@@ -48,7 +48,7 @@ class StepContext:
 
 
 class DataParallelStep:
-    """Begins and runs the next step of ``steps``. ``previous`` is the step before it, if that is still open because of ``--delay``.
+    """One data-parallel training step, which begins when it is created. ``previous`` is the step before, if ``--delay`` keeps that open.
 
     Call :meth:`advance` after every change.
     """
@@ -67,15 +67,15 @@ class DataParallelStep:
         """The reduction of the step's gradients. It is created with the first complete sum."""
         self._sent_at: dict[PeerId, Instant] = {}
         self._owed: dict[PeerId, set[tuple[str, int]]] = {}
-        """Per contributor, the quick actions that were outstanding at the last check for stragglers."""
+        """Per contributor, what it had yet to write, add or give back at the last straggler check. It hangs if any is open at the next."""
         self._stragglers_checked_at = session.effects.awake
         self._left_out: dict[PeerId, str] = {}
         """Contributors that were dropped from this step, with the reason."""
         self._doubted: set[PeerId] = set()
         self._alarmed: dict[PeerId, None] = {}
-        """Contributors that have reported a non-finite loss or gradient."""
+        """Contributors that were dropped for a non-finite loss or gradient. They get a strike if the step succeeds without them."""
         self._not_finite: set[int] = set()
-        """Microbatches that a trusted contributor has found to be non-finite."""
+        """Microbatches whose loss or gradient was not finite on a trusted contributor. A second such report fails the step."""
         self._wake: Callable[[_Wake], None] = lambda cause: None
         self._timer_set = self._ended = False
         self._published: m.Published | None = None
@@ -121,7 +121,7 @@ class DataParallelStep:
         self._wake = wake
 
     def _defer(self, count: int) -> bool:
-        """Whether to leave the round to a timer. With a large ``count`` of contributors, one round handles a batch of their messages."""
+        """Whether to leave the step's next scheduling pass to a timer, which batches the messages of a large ``count`` of contributors."""
         effects = self._session.effects
 
         def due() -> None:
@@ -151,7 +151,7 @@ class DataParallelStep:
         return self._reduction.summands()
 
     def _credit(self, reduction: TreeReduction) -> None:
-        """Record whose sums were applied, and which of them were audited."""
+        """Credit the contributors whose gradient sums the step has applied, and record which of them were audited."""
         done = self._published is not None
         for peer in self._alarmed if done else ():  # Others have found their microbatches finite.
             self.doubt(peer)
@@ -201,7 +201,7 @@ class DataParallelStep:
             self._reduction.lost(peer)
 
     def _drop_stragglers(self) -> None:
-        """Drop the contributors that have owed the same quick action for ``summing_patience_s``: they hang, or stall on purpose.
+        """Drop the contributors that have not written, added or given back something for ``summing_patience_s``: they hang, or stall.
 
         Contributors that only compute slowly stay, and others repeat their microbatches (:mod:`.load_balancing`).
         """
@@ -215,7 +215,7 @@ class DataParallelStep:
                 self.leave_out(peer, f"it has not answered within {effects.limits.summing_patience_s:.0f} s")
 
     def leave_out(self, peer: PeerId, reason: str) -> None:
-        """Drop a straggler for the rest of the step, unless it is the last PNode that can be a reducer."""
+        """Drop a straggler for the rest of the step, unless no other trusted contributor is left. It gets a strike either way."""
         if peer in self._assignment.workloads and any(other != peer for other in self._trusted()):
             self._session.effects.emit("contributor_left_out", self._session.id, {"peer": peer, "reason": reason})
             self._left_out[peer] = reason
@@ -223,7 +223,7 @@ class DataParallelStep:
         self.doubt(peer)
 
     def doubt(self, peer: PeerId) -> None:
-        """Count against a PNode that it has delayed this step, at most once."""
+        """Record a strike against a PNode that has delayed this step, at most once. An untrusted one is excluded if that recurs."""
         if peer not in self._doubted:
             self._doubted.add(peer)
             self._trust.doubt(peer)
@@ -271,7 +271,7 @@ class DataParallelStep:
         return text
 
     def lacking(self, updater: PeerId) -> int:
-        """The number of sums and shards that wait for an updater."""
+        """How far an updater lags in this step: its own gradient sums that it has not written, plus the shards that it has yet to receive."""
         shards = 0 if self._reduction is None else self._reduction.lacking(updater)
         return len(self._assignment.unwritten(updater)) + shards
 
@@ -350,7 +350,7 @@ class DataParallelStep:
             assignment.changed[peer] = None
 
     def _computed(self, peer: PeerId, each: m.Computed) -> bool:
-        """Record the losses of a microbatch. Returns ``False`` if it is not finite, which drops the contributor from this step."""
+        """Record a microbatch's losses. Returns ``False`` if it is not finite, which drops the contributor or, once confirmed, the step."""
         losses, untrusted = dict(zip(self._costs, each.losses, strict=True)), self._trust.is_untrusted(peer)
         if each.finite and all(map(math.isfinite, each.losses)):
             if not untrusted:  # The losses of an untrusted PNode count as it has signed them.

@@ -55,7 +55,7 @@ class DataParallel(Strategy):
         self._failover = UpdaterFailover(session, placing, self._lagging_updater, self._updater_replaced)
         self._recruiting = UpdaterRecruiting(session, moves)
         self._steps: list[DataParallelStep] = []
-        """The open steps, ascending. There are two with ``--delay 1``."""
+        """The data-parallel training steps in progress, oldest first. There are up to two with ``--delay 1``."""
         self._expire_orders_at = Instant(0.0)
 
     @property
@@ -244,7 +244,7 @@ class DataParallel(Strategy):
         self._collectives.orders.give_up(peer)
 
     def _dismiss_excluded(self) -> None:
-        """Withdraw the session from contributors that have failed an audit, in this session or in another one."""
+        """Withdraw the session from contributors that it has excluded or that are quarantined, except updaters."""
         session = self._session
         for peer in list(self._contributors):
             node = session.effects.nodes.get(peer)

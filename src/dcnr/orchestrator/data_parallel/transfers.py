@@ -36,7 +36,7 @@ class OrderId:
 
 @dataclass(slots=True, kw_only=True)
 class _OpenOrders:
-    """The open orders of one PNode, by number."""
+    """The unfinished orders of one PNode to send, fetch or reduce shards, with their callbacks and deadlines, by sequence number."""
 
     send: dict[int, m.Transfer] = field(default_factory=dict)
     get: dict[int, m.Transfer] = field(default_factory=dict)
@@ -62,7 +62,7 @@ class TransferOrders:
         self._changed: dict[PeerId, None] = {}
         self._number = 0
         self._deleted: dict[PeerId, dict[Sha256, Instant]] = {}
-        """Objects that each PNode was recently told to delete, and until when that is repeated on a new link. Nothing confirms it."""
+        """Shards that each PNode was recently told to delete, and until when that is resent on a new link, since it is never acknowledged."""
 
     def next_number(self) -> int:
         """A new sequence number for an order or a message."""
@@ -103,7 +103,7 @@ class TransferOrders:
         return self._open.setdefault(peer, _OpenOrders())
 
     def cancel(self, order: OrderId) -> None:
-        """Cancel an order without calling its callback. It may have ended already."""
+        """Cancel a transfer or reduction order without calling its callback. It may have ended already."""
         if order.peer in self._open and self._open[order.peer].pop(order.number) is not None:
             self._changed[order.peer] = None
 
@@ -124,7 +124,7 @@ class TransferOrders:
                 ended(replace(outcome, failure=outcome.failure[:FAILURE_CHARACTERS]))
 
     def give_up(self, lost: PeerId | None = None) -> None:
-        """Fail the orders that have timed out, or all orders of a ``lost`` PNode."""
+        """Fail the transfer and reduction orders that have timed out, or all those of a ``lost`` PNode."""
         now = self._now()
         if lost is None:
             self._deleted = {

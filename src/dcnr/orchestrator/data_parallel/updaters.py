@@ -28,11 +28,11 @@ class UpdaterFailover:
     ) -> None:
         self._session, self._placing, self._lagging, self._replaced = session, placing, lagging, replaced
         self._replacing: PeerId | None = None
-        """The updater whose ``Replace`` entry is being written."""
+        """The updater that is being dropped from the session, while the ``Replace`` entry for that is written to the log."""
         self._since = (session.effects.now, 0)
-        """The time since which no further step has been done, and the newest done step."""
+        """The time at which the session was last seen to finish a step, and that step. A lagging updater's deadline grows with its age."""
         self._awaited: tuple[PeerId, int] | None = None
-        """The lagging updater whose deadline is running, and the newest done step."""
+        """The lagging updater that is dropped unless it catches up before a deadline, and the newest done step when that was set."""
 
     def begin(self) -> None:
         """Reset the failover state for a new placement."""
@@ -146,7 +146,7 @@ class UpdaterFailover:
 
 
 def updater_progress(adoption: Adoption, committed_step: int) -> HostProgress | None:
-    """Combine the takeover answers of the updaters. ``None`` = a loss is missing or not finite. Contributors are asked later."""
+    """The training progress that a new owner reconstructs from the updaters' answers. ``None`` = a loss is missing or a step not finite."""
     done = min(version for a in adoption.answers.values() for _, version in a.versions)
     published = {message.step: message for _, message in adoption.reports if isinstance(message, m.Published)}
     known = {step: published[step] for step in range(committed_step + 1, done + 1) if step in published}

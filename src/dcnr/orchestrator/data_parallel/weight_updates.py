@@ -12,7 +12,7 @@ from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 
 OnPublished = Callable[[m.Published, bool], None]
-"""Gets the result of a step on which all updaters agree, and whether this owner has requested that update."""
+"""Callback that gets the result of a step on which all updaters agree, and whether this owner has requested that update."""
 
 
 class WeightUpdates:
@@ -24,7 +24,7 @@ class WeightUpdates:
         self._session, self._collectives, self._failures, self._published = session, collectives, failures, published
         self.versions = WeightVersions(session.effects.limits.published_kept)
         self._gather: m.Gather | None = None
-        """The request that the updaters have not answered yet."""
+        """The request to apply gradients or publish weights that the updaters have not answered yet. It is resent on a new link."""
 
     @property
     def busy(self) -> bool:
@@ -74,7 +74,7 @@ class WeightUpdates:
         self._agreed(self.versions.agreed(self._session.state.updaters))
 
     def _agreed(self, agreed: m.Published | None, answered: int = -1) -> None:
-        """Pass on a new step on which all updaters agree, and close the open request. ``answered``: the step of the newest answer."""
+        """Pass on a new step on which all updaters agree, and close the request to them. ``answered``: the step of their newest answer."""
         self._collectives.published(self.versions)
         if agreed is not None:
             self._published(agreed, self._gather is not None and self._gather.step == agreed.step)

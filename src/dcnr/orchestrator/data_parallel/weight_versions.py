@@ -9,7 +9,7 @@ from dcnr.protocol import messages as m
 
 
 class WeightVersions:
-    """Tracks the published weight versions, and finds the deltas that lead to the newest one. Deltas are ``kept`` for so many steps."""
+    """Tracks the weight versions that the updaters have published, and finds the deltas to the newest. Deltas expire after ``kept`` steps."""
 
     def __init__(self, kept: int) -> None:
         self._kept = kept
@@ -20,12 +20,12 @@ class WeightVersions:
         weights if their libraries compress them differently."""
         self._paths: dict[str, tuple[m.Weights, ...] | None] = {}
         self.step = -1
-        """The step after which the newest version was published; -1 = none is known."""
+        """The training step that produced the newest published weights; -1 = none are known."""
         self.name = ""
         self._earlier = ""
 
     def read_by(self, step: int) -> str:
-        """The weight version with which ``step`` is computed. That is the next step or, with a delay, the one after it."""
+        """Hash of the weights with which the gradients of ``step`` are computed: the next step or, with a delay, the one after it."""
         return self._earlier if step == self.step + 1 else self.name
 
     def record(self, peer: PeerId, message: m.Published, updaters: Collection[PeerId]) -> m.Published | None:
@@ -77,7 +77,7 @@ class WeightVersions:
         self._paths = {}
 
     def path(self, version: str) -> tuple[m.Weights, ...] | None:
-        """The weight objects that lead from a version to the newest one. ``None`` = that needs new full weights."""
+        """The downloads (deltas, maybe after full weights) from a weight version to the newest. ``None`` = new full weights are needed."""
         if version not in self._paths:
             path = self._changes(version)
             for weights in self.objects:
@@ -87,12 +87,12 @@ class WeightVersions:
         return self._paths[version]
 
     def is_near(self, version: str) -> bool:
-        """Whether deltas alone lead from a version to the newest one."""
+        """Whether a PNode with this weight version can reach the newest one by deltas alone, without downloading full weights."""
         path = self.path(version)
         return path is not None and not any(each.complete for each in path)
 
     def _changes(self, version: str) -> tuple[m.Weights, ...] | None:
-        """The deltas from a version to the newest one; ``None`` = some are no longer kept."""
+        """The deltas from a weight version to the newest one; ``None`` = some are no longer kept."""
         changes: list[m.Weights] = []
         while version != self.name:
             change = next((w for w in self.objects if not w.complete and w.before == version), None)

@@ -26,7 +26,7 @@ class OpenMicrobatches:
         self._waiting: dict[Key, set[PeerId]] = {}
 
     def open(self, state: SessionState, step: int, microbatch: int, *, done_step: int) -> None:
-        """Open a microbatch: send references to its examples to the hosts in ``state``'s placement."""
+        """Start a microbatch in the pipeline: send references to its examples to the hosts of the model's inputs and losses."""
         messages = self.messages(state, step, microbatch, done_step=done_step)
         self._opened[(step, microbatch)] = messages
         self._waiting[(step, microbatch)] = set(messages)
@@ -96,7 +96,7 @@ class OpenMicrobatches:
 
 
 def _needed_columns(network: Network) -> dict[VNodeId, tuple[str, ...]]:
-    """Columns of the dataset that the inputs and costs of each VNode read."""
+    """Per VNode, the dataset columns that it reads as model inputs or as targets of a loss."""
     columns: dict[VNodeId, tuple[str, ...]] = {}
     for entry in network.definition.inputs:
         columns[entry.node_id] = (*columns.get(entry.node_id, ()), entry.column)

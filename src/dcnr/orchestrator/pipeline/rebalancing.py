@@ -14,7 +14,7 @@ class Rebalancing:
     def __init__(self, session: TrainingView, moves: Moves) -> None:
         self._session, self._moves = session, moves
         self._weighed: Problem | None = None
-        """The placement problem that was examined last. It is not solved again."""
+        """The input of the last search for a faster pipeline placement. The search is not repeated until its input changes."""
 
     def start(self) -> None:
         if (problem := self._moves.problem()) != self._weighed:

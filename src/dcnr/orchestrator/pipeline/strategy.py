@@ -64,7 +64,7 @@ class PipelineParallel(Strategy):
     # --- steps ----------------------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Open microbatches until the window is full."""
+        """Start microbatches in the pipeline until the maximum number is in flight."""
         session, steps = self._session, self._session.steps
         waits = self._twins.waits() or self._failures.waits()
         while steps is not None and session.running and steps.may_open() and not waits:
@@ -194,7 +194,7 @@ class PipelineParallel(Strategy):
 
 
 def stage_progress(adoption: Adoption, steps: StepMachine, committed_step: int) -> HostProgress | None:
-    """Combine the takeover answers of all pipeline stages. ``None`` = a stage's weights or a loss are missing."""
+    """The training progress that a new owner reconstructs from the pipeline stages' answers. ``None`` = weights or a loss are missing."""
     answers = adoption.answers.values()
     done = max(committed_step, max(a.kept_from for a in answers) - 1)
     if any(version < done for a in answers for _, version in a.versions):

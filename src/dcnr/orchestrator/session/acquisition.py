@@ -1,4 +1,4 @@
-"""Acquires a session: places a new one, and continues a running one with its hosts or rolls it back."""
+"""Makes this orchestrator the owner of a session: places a new one, and continues a running one with its hosts or rolls it back."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
 
 
 async def _adopt(session: Session, placing: Placing, failures: Failures, reports: Reports) -> bool:
-    """Take over the hosts while they keep their state. Returns whether that was possible."""
+    """Take over a running session's hosts from its previous owner without a rollback. Returns whether that was possible."""
     session.become(Phase.ADOPTING)
     session.audits.began(session.hosting.base(), taken_over=session.commits.known())
     adoption = await session.strategy.take_over()

@@ -33,7 +33,7 @@ class Control:
         session = self._session
         if session.phase not in ONGOING:
             raise Refused(f"the session is {session.phase}")
-        # While VNodes move or are taken over, PNodes have steps that no commit has.
+        # While VNodes move or are taken over, PNodes have steps that are in no checkpoint.
         if session.running or session.phase in (Phase.RECOVERING, Phase.ADOPTING):
             session.checkpoints.wanted = True
         else:

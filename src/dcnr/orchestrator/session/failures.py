@@ -22,16 +22,16 @@ class Failures:
     def __init__(self, session: Session, placing: Placing) -> None:
         self._session, self._placing = session, placing
         self._hosts: dict[int, PeerId] = {}
-        """Per step, the PNode that failed at it first."""
+        """Per training step, the first host whose task failed in it, to tell whether a second failure comes from the same PNode."""
         self._refused: dict[PeerId, int] = {}
-        """PNodes whose uploaded state was refused as corrupt, with the step of the newest checkpoint at that time."""
+        """Hosts that have uploaded a corrupt VNode state, with the newest checkpoint's step then. A repeat at that step excludes them."""
         self._confirming: StepMachine | None = None
-        """Step tracker of the placement whose non-finite step auditors are recomputing."""
+        """The placement (identified by its step tracker) that is paused while auditors recompute a step whose numbers were not finite."""
         self._deciding: StepMachine | None = None
-        """Step tracker of the placement in which a PNode has failed twice, until it is known whether others have room for the session."""
+        """The placement (identified by its step tracker) in which a host has failed twice, while one without that host is searched for."""
 
     def inherited(self, message: m.Message) -> None:
-        """Count a step that an updater found not to be finite for a previous owner, which has not logged it. A rollback follows."""
+        """Record a non-finite step that an updater reported to a previous owner, which did not log it. The caller then rolls back."""
         if (
             isinstance(message, m.Published)
             and message.not_finite
@@ -85,7 +85,7 @@ class Failures:
             return
         host = session.state.placement[vnode].peer
         if step in {known for known, _ in self._placing.known_failures()}:
-            # A previous owner may have known who had failed first.
+            # If only a previous owner knew which host failed first, assume that it was this one.
             mine = self._hosts.setdefault(step, host) == host
             if mine and session.audits.wanted and session.audits.leave_out(host):
                 session.effects.flows.start(self._place_elsewhere(host, step, vnode, reason))
@@ -101,7 +101,7 @@ class Failures:
         self._placing.roll_back()
 
     async def _place_elsewhere(self, host: PeerId, step: int, vnode: VNodeId, reason: str) -> None:
-        """Place the session on other PNodes. If they have no room, nobody can say whether they would fail as well."""
+        """Place the session without a ``host`` that has failed twice. If the other PNodes have no room, the session fails."""
         session, steps = self._session, self._session.steps
         self._deciding = steps
         answer = await session.effects.planned(self._placing.problem(last_resort=True, together=True))

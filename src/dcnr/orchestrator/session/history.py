@@ -36,9 +36,9 @@ class History:
         self._batches, self._evaluations, self._recipe = batches, evaluations, recipe
         self.steps: list[events.StepDone] = []
         self._inherited = 0
-        """Index of the newest log entry that an earlier owner may have written."""
+        """Index of the newest session log entry that an earlier owner may have written. Its evaluation results are searched for up to here."""
         self._searched = 0
-        """Index of the newest log entry whose evaluation results are in ``_evaluated``."""
+        """Index up to which the session log has been searched for the evaluation results of earlier owners."""
         self._evaluated: dict[int, Mapping[str, Any]] = {}
 
     @property
@@ -70,14 +70,14 @@ class History:
         return [data for _, data in sorted((self._evaluated | self._evaluations.results).items())]
 
     async def count_targets(self) -> None:
-        """Count the valid targets of the dataset, and correct the token counts of past steps, if this orchestrator has only followed the
-        session. Raises :class:`InvalidData`."""
+        """Count the dataset's targets that enter the loss, and correct the token counts of past steps. That is only needed if this
+        orchestrator has not owned the session so far. Raises :class:`InvalidData`."""
         if self._batches.targets is UNCOUNTED:
             self._batches.targets = await load_targets(self._effects, self._batches.network, self._batches.record)
             self.steps = [replace(event, tokens=self._tokens(event.step)) for event in self.steps]
 
     def add(self, step: int, loss: float, scale: float, metrics: Mapping[str, float]) -> None:
-        """Report a step as done, once: replayed steps are not reported."""
+        """Emit the ``step_done`` event of a new step. A step that is recomputed after a rollback only replaces its entry in the history."""
         event = self._event(step, loss, scale, metrics)
         if event.step > self.done_step:
             self.steps.append(event)

@@ -1,8 +1,8 @@
 """Moves VNodes away from a host that leaves, is drained or quarantined or cannot reach another host, or to a better placement, such as one
 with a second updater.
 
-A move costs no step. The session opens nothing beyond some step until the state after that step is complete, on PNodes or
-as a commit. Then everything is placed again from there, without the hosts that leave.
+A move recomputes no step. The session begins no step beyond a chosen one until the state after it is complete, as a peer snapshot or a
+checkpoint. Then everything is placed again from there, without the hosts that leave.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ class Moves:
         self._session, self._placing = session, placing
         self._planning = False
         self._found: Problem | None = None
-        """The placement problem whose solution the session is moving to."""
+        """The input of the placement search whose result the session is moving to, so that the same search is not repeated."""
         self._hopeless: tuple[Problem, str] | None = None
-        """The newest placement problem that had no solution, and the reason."""
+        """The newest placement search that found no replacement for leaving hosts, and why. It is not repeated until its input changes."""
         self._confined: Problem | None = None
-        """The newest placement problem that had no solution without two hosts that cannot reach each other."""
+        """The newest placement search that failed to separate two hosts that cannot reach each other. It is not repeated unchanged."""
 
     @property
     def running_since(self) -> tuple[Instant, int]:
@@ -135,7 +135,7 @@ class Moves:
         return replace(problem, candidates=tuple(c for c in problem.candidates if c.peer in hosts or c.peer in others))
 
     def second_updater(self, answer: Placement | str) -> PeerId | None:
-        """The second updater of a placement in which the first one stays."""
+        """The second updater that a placement adds. ``None`` = it has none, or it would also move the current updater."""
         if isinstance(answer, str) or answer.spots != self._session.state.spots():
             return None
         return answer.second_updater

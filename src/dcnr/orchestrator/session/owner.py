@@ -41,7 +41,7 @@ from dcnr.session.log import Base, Kind, SessionState
 from dcnr.session.record import Record
 
 Evaluate = Callable[["Owner", Base, int, OnEvaluated], None]
-"""Evaluates a session's checkpoint on at most a number of validation examples."""
+"""Callback that evaluates a session's checkpoint on up to a given number of validation examples, and passes on the result."""
 
 
 class Owner(Session):
@@ -96,7 +96,7 @@ class Owner(Session):
         return self.state.status if self.phase is Phase.DELETING else self.phase.reported
 
     def validation(self) -> Mapping[str, Any]:
-        """Data of the newest ``evaluated`` event."""
+        """The session's newest validation result, as the data of its ``evaluated`` event."""
         return self.evaluations.newest or self.state.validation
 
     # --- ownership ------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ class Phase(StrEnum):
     STARTING = "starting"
     """The session has not computed anything yet."""
     ACQUIRING = "acquiring"
-    """The entry is being written that makes this orchestrator its owner, or that resumes it. Nothing may be placed before."""
+    """The log entry that makes this orchestrator the session's owner, or that resumes the session, is being written. Placing must wait."""
     ADOPTING = "adopting"
     """The session's hosts keep their state, and are asked to accept their new owner."""
     RECOVERING = "recovering"
@@ -53,7 +53,7 @@ OnPhase = Callable[[SessionId, Phase, Phase], None]
 """Callback for every phase transition of a session, with the old and the new phase."""
 
 Change = tuple[Collection[Phase], Collection[Phase], str]
-"""Allowed phase transitions: source phases, target phases, and the event or (in backticks) log entry that causes them."""
+"""One rule for a session's phases: from which phases, to which, and the event or (in backticks) log entry that causes the transition."""
 
 CHANGES: tuple[Change, ...] = (
     ({Phase.STARTING}, {Phase.ACQUIRING}, "a client has created it"),
@@ -79,7 +79,7 @@ CHANGES: tuple[Change, ...] = (
     ({*Phase} - {Phase.DELETED}, {Phase.FOLLOWED}, "another orchestrator owns it"),
     ({Phase.STARTING, Phase.ACQUIRING, Phase.FOLLOWED, *ENDED}, ENDED, "the log already has such an entry when it is read"),
 )  # fmt: skip
-"""All allowed phase transitions. The simulator checks every transition against them."""
+"""All allowed transitions between the phases of a session. The simulator checks every transition against them."""
 
 
 def allowed(old: Phase, new: Phase) -> bool:

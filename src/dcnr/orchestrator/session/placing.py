@@ -28,11 +28,11 @@ class Placing:
         self._session, self._planner = session, planner
         self.next_kind = Kind.ROLLBACK
         self.placed: events.Placed | None = None
-        """The event of the newest placement, which is repeated for new followers."""
+        """The ``Placed`` event of the session's newest placement, which is repeated for clients that begin to follow the session."""
         self.new_failures: list[tuple[int, str]] = []
-        """Task failures, as (step, VNode), that no placement in the log lists yet."""
+        """Failed computations, as (step, VNode), that are not in the session log yet. The next placement entry records them."""
         self.running_since = (session.effects.now, 0)
-        """The time at which the current placement began to run, and the step that was done then."""
+        """The time at which the current placement began to run, and the newest done step then. The session's speed is measured from there."""
         self.improve_at = session.effects.now
         """The earliest time at which a better placement is looked for."""
         self._refused: dict[PeerId, tuple[int, str]] = {}
@@ -40,9 +40,9 @@ class Placing:
         self._updating: set[PeerId] = set()
         """PNodes that refused to be an updater, because they are one for a session of another orchestrator."""
         self._waited_after = Instance(0)
-        """The newest placement after which followers were told that the session waits."""
+        """Instance of the placement that was current when clients last got a ``Waiting`` event. It keeps the event from being repeated."""
         self._backoff_s = 0.0
-        """Minimum backoff after a refused ticket. It doubles while retries do not get the session running."""
+        """Minimum seconds before a PNode that refused a ticket for lack of memory is tried again. It doubles until the session runs."""
 
     def begin_again(self) -> None:
         """Forget refusals and failures, because the session is resumed after it had ended."""
@@ -50,7 +50,7 @@ class Placing:
         self._refused, self.new_failures = {}, []
 
     def known_failures(self) -> tuple[tuple[int, str], ...]:
-        """All task failures that count, as (step, VNode): those in the log and the new ones."""
+        """The session's failed computations, as (step, VNode), whether logged or not. Another failure at such a step can end the session."""
         return (*self._session.state.failures, *self.new_failures)
 
     def lost(self, peer: PeerId) -> None:
@@ -131,7 +131,7 @@ class Placing:
             # Another orchestrator has used the memory meanwhile, or a PNode was lost.
 
     def _without(self, hopeless: list[Problem]) -> Problem:
-        """The next placement problem to try: it admits less suitable PNodes if the better ones have proved ``hopeless``."""
+        """The next input for the placement search. It admits less suitable PNodes once the stricter inputs are among the ``hopeless``."""
         problem = self.problem()
         if problem in hopeless:
             problem = self.problem(last_resort=True)
@@ -154,8 +154,8 @@ class Placing:
         session.hosting.release()
 
     def problem(self, *, last_resort: bool = False, together: bool = False) -> Problem:
-        """The current placement problem. ``last_resort``: including PNodes on probation. ``together``: including both of a pair that could
-        not reach each other."""
+        """The current input for the placement search: model, recipe and candidate PNodes. ``last_resort``: including PNodes on probation.
+        ``together``: including both of a pair that could not reach each other."""
         session = self._session
         classes = [s.numeric_class for s in session.state.placement.values()]
 
@@ -199,8 +199,8 @@ class Placing:
             self.place()
 
     def readmit_later(self) -> None:
-        """Use the PNodes that the session has excluded again after the time of a first quarantine. A session that waits for them retries
-        then, and also when PNodes that have contradicted each other may work together again."""
+        """Schedule the readmission of the PNodes that the session has excluded, after ``quarantine_first_s``. A waiting session retries its
+        placement then, and also when PNodes that have contradicted each other may work together again."""
         session, limits = self._session, self._session.effects.limits
         excluded = frozenset(session.excluded)
 
@@ -214,7 +214,7 @@ class Placing:
         session.effects.after(limits.pair_memory_s, self.place_if_waiting)
 
     def leaving(self) -> list[PeerId]:
-        """The hosts that have to hand over their VNodes."""
+        """The session's hosts that are connected but must hand over their VNodes, for example because they shut down or are quarantined."""
         nodes = ((peer, self._session.effects.nodes.usable(peer)) for peer in self._session.hosts())
         return sorted(peer for peer, node in nodes if node is not None and not node.available)
 
@@ -268,7 +268,7 @@ class Placing:
         await session.effects.flows.run(self._write(body, before, answer))
         gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in session.participants().items())
         if gone or (session.state.on_pnodes() and session.peer_snapshots.gone()):
-            self.place()  # It was lost while the entry was being written, before it was registered as a host or keeper.
+            self.place()  # A host or snapshot holder was lost while the entry was being written, before it counted as one.
         else:
             self._ticket()
 
@@ -300,7 +300,7 @@ class Placing:
             session.checkpoints.fell_back()
 
     def begin(self, base_step: int) -> None:
-        """Set up everything that follows from the logged placement, whichever orchestrator wrote it."""
+        """Reset the session's step tracking, snapshots, strategies and reservations for the logged placement, whichever owner wrote it."""
         session = self._session
         session.ticketed = True
         session.checkpoints.begin(base_step)
@@ -393,7 +393,7 @@ class Placing:
         session.advance()
 
     def started(self, done_step: int) -> None:
-        """Note that the placement has begun to run after ``done_step``."""
+        """Record that the placement has begun to run after ``done_step``, and schedule the first search for a better one."""
         effects = self._session.effects
         self.running_since = (effects.now, done_step)
         self.improve_at = Instant(effects.now + effects.limits.rebalance_every_s)

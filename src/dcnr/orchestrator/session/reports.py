@@ -9,7 +9,7 @@ from dcnr.protocol import messages as m
 
 
 class Reports:
-    """Handler of hosts' reports that is common to both strategies."""
+    """Handles what a session's hosts report to its owner (loaded states, progress, failures), under either training strategy."""
 
     def __init__(self, session: Session, failures: Failures) -> None:
         self._session, self._failures = session, failures
@@ -25,7 +25,7 @@ class Reports:
             self.record(peer, message)
         elif session.running:
             self.record(peer, message)
-            if not isinstance(message, m.Done) or message.squares:  # No step waits for the others.
+            if not isinstance(message, m.Done) or message.squares:  # A ``Done`` without activation metrics cannot complete a step.
                 self.finish_steps()
             session.advance()
 

@@ -69,12 +69,12 @@ class Session(ABC):
         """PNodes that the session does not use for some time, because their results were wrong or they failed repeatedly."""
         self.steps: StepMachine | None = None
         self.times: dict[int, m.SegmentTime] = {}
-        """Measured seconds per segment in the newest placement. They outlive ``steps``."""
+        """Measured forward and backward times of each segment in the newest placement, for status queries. They outlive the step tracker."""
         self.ticketed = False
         """Whether tickets were sent for the newest placement. Answers to older tickets are ignored."""
         self.takeover: Takeover | None = None
         self.flows = Flows(beside=effects.flows)
-        """The flow that acquires or places the session; at most one runs at a time."""
+        """Runner of the coroutine that acquires or places the session. At most one runs at a time, and ``interrupt`` cancels it."""
         self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
         self.commits = commits = Commits(
             effects=effects,
@@ -139,11 +139,11 @@ class Session(ABC):
 
     @property
     def recipe(self) -> Recipe:
-        """The recipe in the record, with the steps that were added later."""
+        """The session's recipe, with the training steps by which the session was extended later."""
         return extended(self.record.recipe, self.state.extensions)
 
     def extended(self) -> Record:
-        """The record as PNodes get it: without the session's name, and with the steps that were added later."""
+        """The session's record as PNodes get it: without the session's name, and with the steps by which the session was extended."""
         return replace(self.record.unnamed(), recipe=self.recipe)
 
     @property
@@ -170,7 +170,7 @@ class Session(ABC):
         return {s.peer: s.incarnation for s in self.state.placement.values()}
 
     def participants(self) -> dict[PeerId, Incarnation]:
-        """The hosts of the current placement and their standbys."""
+        """The hosts of the current placement and their standbys (twins, or the second updater)."""
         return self.hosts() | {s.peer: s.incarnation for s in self.state.standbys.values()}
 
     def has(self, peer: PeerId, vnode: VNodeId) -> bool:
@@ -235,14 +235,14 @@ class Session(ABC):
         self.emit(events.Suspended(step=self.state.newest().step, reason=reason))
 
     def end(self, phase: Phase, reason: str) -> None:
-        """Release every PNode, so that nothing of the session keeps running."""
+        """End the session in ``phase``, and release all of its PNodes, so that nothing of it keeps running."""
         for strategy in self.strategies:
             strategy.release()
         self._leave(phase, reason)
         self.hosting.end(finished=phase is Phase.FINISHED)
 
     def _leave(self, phase: Phase, reason: str) -> None:
-        """Stop commanding the session."""
+        """Enter ``phase``, stop the session's controllers and free its memory reservations, because it has ended or has another owner."""
         self.become(phase)
         self.reason = reason
         self.interrupt()

@@ -22,9 +22,9 @@ class Strategy(ABC):
     exclusive: ClassVar[bool] = False
     """Whether a PNode can host only one session of this strategy at a time."""
     uses_groups: ClassVar[bool] = False
-    """Whether the machines of a PNode's group compute too, not only its leader."""
+    """Whether this training strategy uses all machines of a group, not only the group's leader."""
     long_steps: ClassVar[bool] = False
-    """Whether one step may take longer than a session is allowed to pause for a move."""
+    """Whether one step of this training strategy may take longer than a session is allowed to pause for a move to other PNodes."""
     transient_failures: ClassVar[tuple[str, ...]] = ()
     """Causes of ``TaskFailed`` that lead to a rollback without counting as a failure of the step."""
 
@@ -32,14 +32,14 @@ class Strategy(ABC):
 
     @abstractmethod
     def begin(self) -> None:
-        """Discard the work in progress: a new placement is in the log."""
+        """Discard the strategy's work in progress, because a new placement of the session is in the log."""
 
     def release(self) -> None:
-        """Release the PNodes that are used outside the placement: the session waits, has ended, or uses another strategy."""
+        """Release the PNodes that work for the session without being hosts (contributors): it waits, has ended, or uses another strategy."""
 
     @abstractmethod
     def leave(self) -> None:
-        """Forget the work in progress: this orchestrator no longer commands the session."""
+        """Forget the strategy's work in progress, because the session has ended or another orchestrator owns it."""
 
     def peer_lost(self, peer: PeerId) -> None:
         """Handle the loss of any PNode, before the session decides whether it must roll back."""
@@ -52,7 +52,7 @@ class Strategy(ABC):
         return False
 
     def blames_unaudited(self, step: int) -> bool:
-        """Handle a non-finite step by recomputing the unaudited results before it. Returns whether there are any."""
+        """If unaudited results may have made ``step`` non-finite, roll back to recompute them. Returns whether it does so."""
         return False
 
     # --- called on the current strategy: steps ---------------------------------------------------------------
@@ -67,18 +67,18 @@ class Strategy(ABC):
 
     @abstractmethod
     def advance(self) -> None:
-        """Start all work that can start now."""
+        """Start all training work (steps, microbatches) that can start now."""
 
     @abstractmethod
     def handle(self, peer: PeerId, message: m.Message) -> None:
-        """Handle a message that only one strategy uses, and ignore those of the other."""
+        """Handle a PNode's message that is specific to this training strategy, and ignore those of the other strategy."""
 
     @abstractmethod
     def intercepts(self, peer: PeerId, report: m.Message) -> bool:
-        """Handle a host's report that standbys or audits deal with. Returns whether it is such a report."""
+        """Give audits and failover the first look at a host's report. Returns whether they have consumed it, so that it is not recorded."""
 
     def record(self, steps: StepMachine, peer: PeerId, report: m.Message) -> None:
-        """Enter a host's progress report into ``steps``."""
+        """Enter a host's progress report (microbatch done, loss, gradient norms, weights updated) into the step tracker ``steps``."""
 
     @property
     @abstractmethod
@@ -90,13 +90,13 @@ class Strategy(ABC):
         return True
 
     def count_flops(self) -> None:
-        """Credit the hosts with the work of one finished step."""
+        """Add the FLOPs of one finished step to each host's total in the orchestrator's roster."""
 
     # --- called on the current strategy: PNodes --------------------------------------------------------------
 
     @abstractmethod
     def fail_over(self, peer: PeerId, reason: str) -> bool:
-        """Handle the loss of a host or standby without the usual recovery. Returns whether that was possible."""
+        """Handle the loss of a host or of its standby (twin or second updater). Returns ``False`` if the caller must roll the session back."""
 
     @abstractmethod
     def heartbeat(self, peer: PeerId) -> None:
@@ -111,13 +111,13 @@ class Strategy(ABC):
 
     @abstractmethod
     def was_replaced(self, peer: PeerId) -> bool:
-        """Whether the current placement goes on without a PNode that may hold one of its tickets."""
+        """Whether a PNode has been dropped from the current placement by a failover, although it may still hold a ticket for it."""
 
     def invite(self, peer: PeerId) -> None:
-        """Offer work outside the placement to a PNode that has become usable."""
+        """Invite a PNode that has become usable to be a contributor of the session. A pipeline has none."""
 
     def uses(self, peer: PeerId) -> bool:
-        """Whether a PNode was invited to work outside the placement."""
+        """Whether a PNode was invited to be a contributor of the session."""
         return False
 
     def describe(self, peer: PeerId) -> m.ContributorState | None:
@@ -125,7 +125,7 @@ class Strategy(ABC):
         return None
 
     def computes(self, peer: PeerId) -> bool:
-        """Whether a PNode has accepted work outside the placement."""
+        """Whether a PNode has accepted to be a contributor of the session."""
         return False
 
     @abstractmethod
@@ -140,7 +140,7 @@ class Strategy(ABC):
 
     @abstractmethod
     def progress(self, adoption: Adoption, steps: StepMachine) -> HostProgress | None:
-        """The progress that follows from the hosts' answers. ``None`` = it is incomplete, so the session must roll back."""
+        """The training progress that a new owner reconstructs from the hosts' answers. ``None`` = it has gaps, so the session rolls back."""
 
     @abstractmethod
     def resume(self, adoption: Adoption, done_step: int) -> None:

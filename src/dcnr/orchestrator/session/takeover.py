@@ -25,7 +25,7 @@ class Adoption:
     until: Instant
     answers: dict[PeerId, m.Adopted] = field(default_factory=dict)
     reports: list[tuple[PeerId, m.Message]] = field(default_factory=list)
-    """The hosts' resent reports in the order of arrival, each at least once."""
+    """The progress reports that hosts have sent to the new owner during a takeover, for replay: in order of arrival, each at least once."""
 
     def snapshot_at(self, stateful: Collection[PeerId]) -> int:
         """The step of the snapshot that all hosts with parameters plan or have stored; 0 = there is none."""
@@ -38,11 +38,11 @@ class HostProgress:
     """The training progress that all hosts of a session have reached, as a new owner reconstructs it."""
 
     done_step: int
-    """The newest step that counts as done. The hosts have resent the reports of all later ones."""
+    """The newest step that the new owner of a session takes as done. The hosts have resent their reports of all later ones."""
     last_opened: tuple[int, int] | None
-    """The last open (step, microbatch); all before it were opened too."""
+    """The newest (step, microbatch) that the previous owner had started in the pipeline, after all earlier ones; ``None`` = none is open."""
     losses: Mapping[int, float]
-    """Losses of the steps since the newest commit, up to ``done_step``."""
+    """The training loss of each step after the newest checkpoint, up to ``done_step``."""
     scales: Mapping[int, float]
 
 
@@ -147,8 +147,8 @@ class Takeover:
 
 
 def untouched(adoption: Adoption, instance: Instance, base_step: int) -> bool:
-    """Whether no host with a ticket has started, so that the others may still get theirs. A host with reports or with a planned
-    snapshot has started; then the others have been released."""
+    """Whether no host has begun to compute in placement ``instance``, so that a new owner may still send the missing tickets. If one has
+    reports or a planned snapshot, the hosts without a ticket must have been released."""
     here = [a for a in adoption.answers.values() if a.instance == instance]
     begun = any(a.open_microbatches or a.snapshot_at or any(v != base_step for _, v in a.versions) for a in here)
     return not begun and not adoption.reports

@@ -27,9 +27,9 @@ class _Unaudited:
     """The steps in which unaudited sums of one untrusted PNode were applied."""
 
     first: int
-    """The first step without an audit by a trusted PNode: two untrusted ones may confirm each other's lies."""
+    """The first step in which the PNode's gradients were applied without a trusted auditor: two untrusted PNodes may confirm each other."""
     since: int
-    """The first step after the PNode's newest audit; 0 = there is none."""
+    """The first step since the PNode's last passed audit in which its gradients were applied unaudited; 0 = there is none."""
 
 
 class ContributorTrust:
@@ -45,7 +45,7 @@ class ContributorTrust:
         self._inherited: set[PeerId] | None = None
         """PNodes that may have contributed to steps of a previous owner; ``None`` = this owner has not begun a step."""
         self._all_until = 0
-        """Up to this step, every sum is audited."""
+        """The step up to which every untrusted gradient sum is audited, because the steps are recomputed after a non-finite result."""
         self._credit: dict[PeerId, SettledWork] = {}
         """Per contributor, the credit that is not in the ledger yet."""
         self._settled_at = session.effects.now
@@ -65,7 +65,7 @@ class ContributorTrust:
         return Quota(peers={peer for peer in peers if not self.auditors.is_proven(peer)}, most=count * percent // 100)
 
     def drawn(self, peers: Iterable[PeerId], step: int) -> set[PeerId]:
-        """The contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits."""
+        """Draw the contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits."""
         share = int(self._session.effects.draw_key(), 16) / 2**128
         audit_all = step <= self._all_until or step == self._session.recipe.steps
         return {peer for peer in peers if audit_all or share < self.auditors.rate(peer)}
@@ -81,7 +81,7 @@ class ContributorTrust:
             self._inherited = self.auditors.took_part(session.id).union(proven) if step > 1 else set()
 
     def leave(self) -> None:
-        """Settle the credit, and forget who took part: another orchestrator may own the session until this one does again."""
+        """Write pending credit to the ledger, and forget who took part: another orchestrator may own the session until this one does again."""
         self.settle()
         self._inherited = None
 
@@ -107,7 +107,7 @@ class ContributorTrust:
             self.settle()
 
     def settle(self) -> None:
-        """Append the unsettled credit to the ledger."""
+        """Append to the ledger the contributors' credit that has accumulated since the last call."""
         works, self._credit, self._settled_at = self._credit, {}, self._session.effects.now
         if works:
             self.auditors.settle(works.values())
@@ -146,7 +146,7 @@ class ContributorTrust:
         self._exclude(peer, wrong)
 
     def contradicted(self, peer: PeerId, step: int, by: PeerId) -> None:
-        """Exclude a contributor that only one trusted auditor has contradicted. Nobody is accused."""
+        """Exclude from the session a contributor whose sum only one trusted auditor has contradicted. The ledger gets no failed audit."""
         reason = (
             f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
         )
@@ -154,7 +154,7 @@ class ContributorTrust:
         self._exclude(peer, self._wrong([peer], step, reason))
 
     def doubt(self, peer: PeerId) -> None:
-        """Count a delay against an untrusted contributor. The session excludes one that causes another within an hour."""
+        """Record a strike against an untrusted contributor for a delay or a bad report. Two within an hour exclude it from the session."""
         effects = self._session.effects
         if self.is_untrusted(peer):
             recent = [at for at in self._doubts.get(peer, ()) if effects.now - at < effects.limits.quarantine_first_s]
@@ -198,7 +198,7 @@ class ContributorTrust:
             self._corrections.readmit_later()
 
     def begin(self) -> None:
-        """Forget the unaudited steps after the base of a new placement, which are recomputed."""
+        """Forget the unaudited steps after the snapshot from which a new placement starts, because they are recomputed."""
         base = self._session.state.base.step
         self.settle()
         self._unaudited = {peer: record for peer, record in self._unaudited.items() if record.first <= base}

@@ -27,9 +27,9 @@ from dcnr.trust.sums import SumReceipt, WrongSum
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 
 AUDITORS_MOST = 4
-"""After so many auditors that all disagree, an audit ends without a result."""
+"""Maximum number of auditors that recompute one gradient sum. If they reach no verdict, the sum is discarded."""
 SLOWER = 2.0
-"""An untrusted auditor may be this many times slower than the audited PNode, or than the fastest trusted one."""
+"""Factor by which an untrusted auditor may be slower than the audited PNode or the fastest trusted one. It also scales audit deadlines."""
 SLOWEST = 20.0
 """An untrusted auditor may never be more than this many times slower than the fastest trusted PNode."""
 
@@ -45,7 +45,7 @@ class AuditedStep(Protocol):
         """Microbatches per second of each contributor that has the step's weights."""
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
-        """An updater and the full weights that it has published. ``None`` = they have been requested."""
+        """An updater and the newest full weights that it has published, for evidence. ``None`` = they had to be requested first."""
 
     def refuse(self, peer: PeerId, reason: str, *, doubt: bool = True) -> None:
         """Discard all sums of a contributor, and drop it from the step. ``doubt``: the contributor is at fault."""
@@ -67,7 +67,7 @@ class _Audit:
     found: list[SignedSum] = field(default_factory=list)
     asked: list[PeerId] = field(default_factory=list)
     void: bool = False
-    """Whether the sum was lost. It is audited all the same: otherwise a liar could leave whenever it is drawn."""
+    """Whether the audited gradient sum was lost or discarded. The audit goes on: otherwise a liar could leave whenever it is drawn."""
     wrong: WrongSum | None = None
     """The evidence of a failed audit, while its objects are being uploaded."""
 
@@ -93,7 +93,7 @@ class StepAudit:
         self._undrawn: dict[Ranges, SignedSum] = {}
         self._audits: dict[Ranges, _Audit] = {}
         self.passed: dict[Ranges, Sequence[PeerId]] = {}
-        """The microbatches of each sum that has passed its audit, with its auditors."""
+        """The auditors of each gradient sum of the step that has passed its audit, by the sum's microbatches."""
         self._flows = Flows(beside=session.effects.flows)
         self._waiting: list[Callable[[None], None]] = []
         self._rates: dict[PeerId, float] = {}
@@ -140,7 +140,7 @@ class StepAudit:
             audit.found.append(signed)
 
     def void(self, microbatches: Ranges) -> None:
-        """Discard a sum. Its microbatches are recomputed when its audit, if it has one, is over."""
+        """Discard a gradient sum. Its microbatches are reassigned when its audit, if it has one, is over."""
         self._undrawn.pop(microbatches, None)
         self.passed.pop(microbatches, None)
         if microbatches in self._audits:
