@@ -1,4 +1,4 @@
-"""Entry point for ``dcnr bench trust``: the command line, patched to audit every interval of every PNode."""
+"""Entry point for ``dcnr bench trust``: the command line, patched to audit all steps of every PNode."""
 
 from __future__ import annotations
 

@@ -29,10 +29,10 @@ SIZES_MB = (10, 100, 1000)
 ROUNDS_OF_MB = 100
 """Largest text, in MB, that is prepared in every round. Larger ones are prepared once, because that takes minutes."""
 BASELINE_MB = 30
-"""Most text that the baseline encodes. Its speed does not change after that, because the text repeats every 10 MB."""
+"""Most MB of text that the ``tokenizers`` baseline encodes. Its speed does not change after that, because the text repeats every 10 MB."""
 VOCAB = 4096
 SPEED_GOAL = 0.8
-"""Goal: share of what the ``tokenizers`` library alone encodes on the same cores."""
+"""Goal for the speed of preparing a text dataset, as a share of that of the ``tokenizers`` library alone on the same cores."""
 MEMORY_GOAL_BYTES = 500 << 20
 BATCH_DOCUMENTS = 64
 CONTEXT = 512
@@ -40,7 +40,7 @@ ROWS_AT_ONCE = 32
 
 
 def text(rounds: int) -> Iterator[dict[str, Any]]:
-    """Yield two figures for each size, as JSON data."""
+    """Yield the speed and the peak memory of tokenizing each size of text into a dataset, as JSON data."""
     from dcnr.data.text import python_corpus, train_tokenizer
 
     sources = [path.read_bytes() for path in python_corpus()]

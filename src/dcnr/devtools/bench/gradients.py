@@ -31,7 +31,7 @@ STEPS = 100
 RATES = {"adamw": 3e-3, "muon": 1e-2}
 """Learning rates of the optimizers."""
 KINDS = {"float32": (0, 0), "8_bits": (8, 0), "delay": (8, 1)}
-"""The compared configurations, each as (gradient bits, delay)."""
+"""The training configurations that ``dcnr bench gradients`` compares, each as (gradient bits, delay)."""
 VALIDATION_ROWS = 384
 ACCIDENT = 1000.0
 GOAL = 1.005

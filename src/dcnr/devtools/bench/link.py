@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 DELAY_S = 0.05
 TENSOR_S = 10.0
-"""Duration of a transfer at the full rate: long compared with the ramp-up, in which the bandwidth is estimated."""
+"""Seconds that the measured tensor takes at the link's full rate: long compared with the ramp-up, in which the bandwidth is estimated."""
 RATE_MOST = 1e9
 """Highest rate that the throttling proxy reaches, in bits per second."""
 UTILIZATION_GOAL, WAIT_GOAL_S = 0.9, 1.0

@@ -11,7 +11,7 @@ from typing import Any
 from dcnr.devtools.sim.membership import SimulatedCommunity
 
 SIZES_S = {100: 7200.0, 1000: 900.0, 10_000: 120.0}
-"""Numbers of peers, and how long each community is observed: some 60 to 100 peers are lost in this time."""
+"""Simulated seconds for which a community is observed, by its number of peers: some 60 to 100 peers are lost in this time."""
 ORCHESTRATORS = 5
 LOSS, SLOW, CHURN_PER_HOUR = 0.01, 0.05, 0.3
 JOINING_S, SETTLED_S = 40.0, 35.0
@@ -21,7 +21,7 @@ MEDIAN_GOAL_S, BYTES_GOAL = 15.0, 4000.0
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """Return five figures for each community size."""
+    """Return the failure detection times, false positives and gossip traffic for each community size."""
     return [line for size in SIZES_S for line in _figures(size, rounds)]
 
 

@@ -37,7 +37,7 @@ DROPPED = 10
 STEPS = 60
 """Number of measured steps. They include three checkpoints."""
 TURN = 2
-"""Steps that a network trains per turn. A process that is stopped for much longer counts as lost."""
+"""Steps that one of the two compared networks trains while the other is stopped. A process stopped for much longer counts as lost."""
 THREADS = (1, 2)
 """Thread counts of the PNode. On two cores, the first leaves one core to the orchestrator, and the second none."""
 GOAL = 0.99
@@ -86,7 +86,7 @@ class _Side:
         return self._client.status().mirror[0].copied_bytes
 
     def end(self) -> None:
-        """Complete the session, and wait for its copy."""
+        """Train the session to its end, and wait until the mirror has copied it."""
         self._signal(signal.SIGCONT)
         for _ in self._steps:
             pass

@@ -22,10 +22,10 @@ from dcnr.errors import ComputeError
 MODEL: dict[str, Any] = {"layers": 4, "dim": 512, "heads": 8, "vocab": 8192, "context": 256}
 ROWS, MICROBATCHES = 4, 2
 STEPS = 3
-"""Steps of each process per round."""
+"""Timed training steps per round, for each of the two kinds of kernels."""
 KERNELS = ("default", "portable")
 COMPARED: dict[str, Any] = {"layers": 3, "dim": 192, "heads": 6, "vocab": 512, "context": 64}
-"""The model whose trained state is hashed."""
+"""Shape of the GPT that is trained with portable kernels and hashed, so that people can compare its bits between machines."""
 COMPARED_STEPS = 20
 _HASH = "hash"
 

@@ -48,9 +48,9 @@ CHECKPOINT_EVERY = 20
 DROPPED = 3
 SAMPLES = 5
 OFFSETS = (2, 6, 10, 14, 18)
-"""Numbers of steps after a commit at which PNodes are killed, in turn."""
+"""Numbers of steps after a checkpoint at which the benchmark kills a PNode, one after the other."""
 STEADY = 5
-"""Number of steps before a kill that measure the duration of a step."""
+"""Number of steps before a kill whose median gives the duration of an undisturbed step."""
 KILL_EVERY_S = 30.0
 BRIEF_S, FULL_S = 90.0, 600.0
 SLOWDOWN_STEPS = 3 * CHECKPOINT_EVERY
@@ -71,7 +71,7 @@ class SessionFollower:
         self.step = 0
         self.committed = 0
         self.done_at: list[float] = []
-        """Arrival times of the steps that were reported since :meth:`settle`, oldest first."""
+        """Times at which the client received each ``StepDone`` since the current measurement began, oldest first."""
         self._events: queue.Queue[tuple[float, SessionEvent | DCNRError | None]] = queue.Queue()
         threading.Thread(target=self._follow, daemon=True).start()
 
@@ -101,14 +101,14 @@ class SessionFollower:
         return at, event
 
     def until(self, enough: Callable[[SessionEvent], bool]) -> float:
-        """Time of the first event that is ``enough``. Raises :class:`ComputeError` if none arrives in time."""
+        """Wait for the first event that satisfies ``enough``, and return its time. Raises :class:`ComputeError` if none arrives in time."""
         while (received := self.next()) is not None:
             if enough(received[1]):
                 return received[0]
         raise ComputeError(f"session {self.run.id} did not continue within {PATIENCE_S:g} s after step {self.step}")
 
     def settle(self) -> None:
-        """Process all events so far, and count steps from here on."""
+        """Process all queued session events, and clear the recorded step times to begin a new measurement."""
         while not self._events.empty():
             self.next(0.0)
         self.done_at.clear()
@@ -257,7 +257,7 @@ def owner(local: LocalNetwork, run: Run) -> tuple[int, list[Entry]]:
 
 
 def withdrawn(entries: Sequence[Entry], done: int) -> int:
-    """Return how many of the ``done`` steps the rollbacks among ``entries`` have withdrawn."""
+    """Return how many of the ``done`` steps the rollbacks among ``entries`` have undone."""
     bases = [int(entry.body["folded"]["base"][0]) for entry in entries if entry.kind is Kind.ROLLBACK]
     return max((done - base for base in bases), default=0)
 

@@ -38,7 +38,7 @@ MICROBATCHES = 8
 GRADIENT_BITS = 8
 DROPPED, MEASURED = 3, 6
 GOAL = 1.0
-"""Tokens per second of two PNodes, as a multiple of those of one."""
+"""Goal for the tokens per second of two data-parallel PNodes, as a multiple of those of one."""
 LINE_BYTES_PER_S, LINE_DELAY_S = 10e6 / 8, 0.05
 LINE_MODEL: dict[str, Any] = {"layers": 2, "dim": 128, "heads": 4, "vocab": 1024, "context": 128}
 """Model for slow connections: smaller, because its last checkpoint crosses them too."""

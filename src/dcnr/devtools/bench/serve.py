@@ -32,7 +32,7 @@ THREADS: Final = 2
 DECODE_TOKENS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
 """Tokens that each sequence decodes in a turn, by the number of concurrent sequences. The time of the first token is not counted."""
 ENOUGH_S: Final = 20.0
-"""Time after which a figure without a goal gets no further round: long turns vary less than short ones."""
+"""Seconds after which a speed measurement without a goal is not repeated again, because long runs vary less than short ones."""
 WARM_UP: Final = 16
 """Length of the warm-up prompt, which is not timed because it includes page faults."""
 NETWORK: Final = "network"
@@ -350,7 +350,7 @@ def write_gguf(path: Path, model: DecoderSpec) -> None:
 
 
 def run(name: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
-    """Measure the engines that are installed."""
+    """Yield the prefill and decode speeds of each installed inference engine with one model, and a line for each missing engine."""
     from dcnr.huggingface.families import family_of
 
     family = family_of(config)

@@ -45,7 +45,7 @@ PROMPT: Final = tuple(range(20, 36))
 BEFORE_KILL: Final = 300
 """Tokens of a completion that arrive before its replica is killed."""
 AFTER_KILL: Final = 20
-"""Tokens of a completion that follow the kill."""
+"""Tokens of a completion that are generated after its replica is killed, in the failover benchmark."""
 PAUSE_GOAL_S: Final = 3.0
 GROWTH_GOAL_BYTES: Final = 1_000
 """Allowed memory growth per request. A gateway may serve a million requests a day."""

@@ -39,10 +39,10 @@ TENSORS = 4
 """Tensors per throughput measurement: 256 MB in total."""
 MODEL: dict[str, Any] = {"layers": 4, "dim": 192, "heads": 6, "vocab": 1024, "context": 64}
 TRANSFERS = 10
-"""Measurements of the throughput in each round: single ones differ by a fifth."""
+"""Number of measurements of a link's throughput in each round, because single ones differ by a fifth."""
 STEPS = 40
 FIRST_STEPS = 10
-"""Steps before the measurement begins."""
+"""Warm-up training steps, which are not timed."""
 THROUGHPUT_GOAL = 0.9
 JOIN_GOAL_S = 60.0
 

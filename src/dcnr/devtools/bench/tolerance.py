@@ -35,7 +35,7 @@ DETECTED = 0.99
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """Return four figures for each precision."""
+    """Return, for each precision, the largest rounding difference, the false accusations, and the smallest errors that audits detect."""
     return figures(measured(rounds))
 
 

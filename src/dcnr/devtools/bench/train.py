@@ -46,12 +46,12 @@ FULL_BATCH = 1
 DROPPED = 3
 MEASURED = 8
 GOAL = 0.90
-"""Goal: share of the tokens per second of one process with the same microbatches."""
+"""Goal for the training speed of two PNodes, as a share of that of one PyTorch process with the same microbatches."""
 PIPELINING_GOAL = 1.05
 FULL_BATCH_GOAL = 0.88
 ORCHESTRATOR_GOAL_BYTES = 150 << 20
 PNODE_GOAL_BYTES = 100 << 20
-"""Goal: memory in addition to that of plain PyTorch for the same segment."""
+"""Goal for the most memory that a PNode uses beyond that of plain PyTorch for the same pipeline stage."""
 BASELINE = "one process of 2 threads, eager PyTorch, fused AdamW"
 PIPELINING = "torch.distributed.pipelining, 1F1B over gloo, 2 processes of 1 thread, the same stages and microbatches"
 

@@ -38,12 +38,12 @@ from dcnr.session.recipe import AdamW
 
 SEEDS = 20
 INTERVAL = 5
-"""Length of an audit interval, in steps."""
+"""Steps between two checkpoints in the simulated sessions with a liar. An audit recomputes one such range."""
 MICROBATCHES = 2
 STEPS, STEPS_RARE = 20, 100
-"""Steps of a session with a liar; more if the liar lies rarely or is audited rarely."""
+"""Steps of a simulated session with a lying PNode: usually, and if it lies rarely or is audited rarely."""
 LIARS: Mapping[str, tuple[int, ...]] = {"colluding": (0, 1)}
-"""Indexes of the lying PNodes, for the kinds in which not only the first one lies."""
+"""Indexes of the lying PNodes, for the kinds of misbehavior that need more than the first PNode."""
 CHECKED = 100_000
 """Number of honest results that are audited in sessions with faults. `dcnr bench tolerance` checks more, without sessions."""
 PNODES = 5
@@ -179,7 +179,7 @@ class UncheckedNetwork(LocalNetwork):
 
 
 class AuditedNetwork(LocalNetwork):
-    """A local community that audits every interval."""
+    """A local community that audits all steps of every PNode, to measure the cost of audits."""
 
     main: ClassVar[str] = "dcnr.devtools.bench.audited"
 
@@ -226,7 +226,7 @@ def _costs(rounds: int) -> Iterator[dict[str, Any]]:
 
 
 def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
-    """CPU seconds and bytes of a session, until all its intervals are settled."""
+    """Train one session until its audits are over. Returns the CPU seconds and the loopback bytes that the network has used for it."""
     model = net.create_network(templates.gpt(**MODEL))
     data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
     processes = [psutil.Process(child.pid) for child in network.children]

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dcnr.devtools.faults.chaos_report import Report
 
 WINDOWS = 2
-"""How many ranges between checkpoints are recomputed and compared, in addition to the last one."""
+"""Number of step ranges between two checkpoints that ``dcnr chaos`` recomputes and compares, in addition to the last one."""
 
 
 @command
@@ -101,7 +101,7 @@ def chaos(
 
 
 def show(report: Report, head: dict[str, Any], json: bool) -> None:
-    """Print the result. Raises :class:`typer.Exit` if a step was lost or a bit differs."""
+    """Print the result of ``dcnr chaos``. Raises :class:`typer.Exit` if any check has failed."""
     complaints = list(report.complaints())
     if json:
         print_json(head | report.to_json())

@@ -19,7 +19,7 @@ KINDS = {
 LASTING = ("stop", "partition")
 SHORT_STOP_S = (0.5, 4.0)
 LONG_STOP_S = (6.0, 15.0)
-"""Range of a long stop. Short and long stops lie on either side of the 5 s after which a silent PNode counts as lost."""
+"""Range of seconds for a long stop or partition. Short and long ones lie on either side of the 5 s after which a silent PNode is lost."""
 UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
@@ -30,7 +30,7 @@ class PlannedFault:
     at_s: float
     kind: str
     victim: int
-    """The number of a PNode. The number after the last PNode means the orchestrator that owns the session at the time."""
+    """Index of the PNode that the fault hits. The index after the last PNode means the orchestrator that owns the session at the time."""
     lasts_s: float
     """Duration of the fault; 0 for faults that end by themselves."""
 

@@ -23,21 +23,21 @@ class FaultOutcome:
 
     fault: PlannedFault
     name: str
-    """The name that `dcnr up` gives to the process."""
+    """The name that `dcnr up` gives to the process that the fault has hit."""
     at_s: float
-    """When the fault happened, since the start."""
+    """Seconds from the start of the chaos run until the fault."""
     done_before: int
     """The newest step that was done before the fault."""
     skipped: str = ""
-    """Why the fault was skipped."""
+    """The reason why the planned fault was not injected, such as a process that was already dead; '' = it was injected."""
     idle: bool = False
     """Whether the victim was a PNode that hosted nothing of the session."""
     next_step_s: float | None = None
-    """Time from the fault until a step after ``done_before`` was done."""
+    """Seconds from the fault until the session finished its next step; ``None`` = it has not yet."""
     regain_s: float | None = None
-    """Time from the fault until the step that was running at its detection was done; ``next_step_s`` without a new placement."""
+    """Recovery time: seconds from the fault until the session finished a step beyond those done when it was placed again, if it was."""
     lost_step: int = -1
-    """Newest finished step when VNodes were placed again; -1 if that was not reported, as when the orchestrator was the victim."""
+    """Newest finished step when the session was placed again after the fault; -1 = it was not, as when the orchestrator was the victim."""
 
     @property
     def remark(self) -> str:
@@ -65,7 +65,7 @@ class Report:
     """Result of a chaos run, built from the session's events and the faults in the order of their times."""
 
     step: int
-    """The newest step that is done; at the start, the one that was done before."""
+    """The newest finished step of the session that ``dcnr chaos`` watches."""
     rows: list[FaultOutcome] = field(default_factory=list)
     lost_steps: list[int] = field(default_factory=list)
     """Steps that were skipped in the event stream: no ``StepDone`` arrived for them."""
@@ -83,7 +83,7 @@ class Report:
         return [row for row in self.rows if not row.skipped]
 
     def take(self, now_s: float, event: SessionEvent) -> list[FaultOutcome]:
-        """Take an event, ``now_s`` seconds after the start. Returns the rows whose recovery it completes."""
+        """Record a session event, ``now_s`` seconds after the start. Returns the faults whose recovery it completes."""
         regained = []
         match event:
             case StepDone():

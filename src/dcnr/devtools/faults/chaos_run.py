@@ -31,7 +31,7 @@ LOCK = "chaos.lock"
 """A lock file in the home of `dcnr up`, held by the running `dcnr chaos`."""
 POLL_S = 0.05
 CALM_S = 3 * LIMITS.link_grace_s
-"""Time after the last fault in which the network notices it."""
+"""Seconds that ``dcnr chaos`` keeps watching after the last fault, so that the network has time to notice it."""
 PATIENCE_S = 120.0
 """How long the session may take to continue after the last fault, and then to commit a checkpoint."""
 
@@ -74,7 +74,7 @@ class Processes:
     pnodes: list[Victim]
     orchestrators: list[Victim]
     switch: str
-    """Address of the relay; empty if PNodes cannot be cut off."""
+    """Address of the proxy of ``dcnr up --cuttable``, which can partition processes; empty = there is none."""
 
     def victim(self, number: int, owner: str) -> Victim:
         """The victim of a fault. ``owner`` is the address of the orchestrator that owns the session, if it is known."""
@@ -119,7 +119,7 @@ class LastingFault:
     until_s: float
     victim: Victim
     cut: socket.socket | None
-    """The connection that keeps the process cut off; ``None`` if it is stopped."""
+    """The socket to the proxy that keeps the process partitioned while it is open; ``None`` = the fault is a SIGSTOP instead."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -40,7 +40,7 @@ UNTRUSTED = {LIAR: KIND, 2: "", 3: ""}
 INTERVAL = 10
 """Steps between two checkpoints."""
 PRINT_EVERY = 10
-"""Steps between two lines with the loss."""
+"""Steps between two printed losses in ``dcnr demo --liar``."""
 
 
 @dataclass(slots=True, kw_only=True)

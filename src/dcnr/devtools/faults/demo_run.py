@@ -84,7 +84,7 @@ class EventQueue:
             return None
 
     def follow(self, run: Run, after_step: int = 0) -> None:
-        """Follow a session, without ``StepDone`` of steps up to ``after_step``."""
+        """Put a session's events into the queue from a background thread, without ``StepDone`` of steps up to ``after_step``."""
 
         def reading() -> None:
             error: DCNRError | None = None
@@ -157,7 +157,7 @@ class DemoResults:
 
     @property
     def loss_fell(self) -> bool:
-        """Whether the mean of the last tenth is lower than that of the first, and the validation loss fell if measured twice."""
+        """Whether the mean loss of the last tenth of the steps is below that of the first, and the validation loss fell if measured twice."""
         losses = [self.losses[step] for step in sorted(self.losses)]
         tenth = max(1, len(losses) // 10)
         fell = len(losses) > 1 and sum(losses[-tenth:]) < sum(losses[:tenth])

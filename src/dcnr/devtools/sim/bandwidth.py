@@ -73,7 +73,7 @@ class SharedBandwidth:
         self._ups, self._downs = np.zeros(0, np.intp), np.zeros(0, np.intp)
         self._left_bytes, self._shares = np.zeros(0), np.zeros(0)
         self._broken = False
-        """Whether :attr:`_running` contains aborted transfers."""
+        """Whether the list of running transfers has aborted ones, which the next recomputation of the rates must remove."""
         self._shared_us = -pause_us
         self._due_us: int | None = None
 

@@ -38,7 +38,7 @@ from dcnr.trust.receipts import Account
 
 OnEntry = Callable[[str, int, str], None]
 _ANSWER_US = 1_000_000
-"""Time without faults after which flows whose work has ended are gone. The others must make progress before the run ends."""
+"""Quiet time after the last session and fault, until the checker notes what each remaining flow awaits. One that never moves on is stuck."""
 
 
 class WorldChecker:
@@ -48,15 +48,15 @@ class WorldChecker:
         self._world = world
         self._liveness = liveness
         self.causes = 0
-        """Number of faults so far that may cost each session one rollback. Losing an owner is not one, because its hosts continue."""
+        """Budget of rollbacks per session that the injected faults justify. Losing an owner adds none, because its hosts continue."""
         self._spared: list[tuple[Process, int, float]] = []
-        """Faults that are free unless a session needs their PNode: the PNode, the rollbacks that they would cost, and their end time."""
+        """Faults that justify rollbacks only if a session comes to need their PNode: the PNode, the number of rollbacks, the fault's end."""
         self.wrong = 0
-        """Number of values that differ from those of the undisturbed run."""
+        """Number of tensors, losses and states that differ from the reference run's. They are only tolerated if a PNode lies on purpose."""
         self.wrong_at_end = 0
         """Number of wrong values in the sessions' last committed checkpoints."""
         self.quarantined: dict[str, int] = {}
-        """PNodes in quarantine by name, with the newest step that was opened before it."""
+        """Names of the quarantined PNodes, each with the newest training step that had begun by then, to measure how soon liars are caught."""
         self.corrections = 0
         """Number of rollbacks caused by results that were wrong or could not be audited."""
         self.recomputed = 0
@@ -65,13 +65,13 @@ class WorldChecker:
         self._by_seed = {oracle.recipe.seed: each for oracle, each in zip(oracles, self.sessions, strict=True)}
         self._by_id: dict[str, SessionChecker] = {}
         self._frames: dict[tuple[str, int, Handle], m.TensorFrame] = {}
-        """Received frames that have not been consumed, by (process, life) and handle."""
+        """Tensor messages that PNodes have received and no compute task has consumed yet, by process name, restart counter and handle."""
         self._age: dict[SessionChecker, tuple[float, str]] = {}
         """Sort key of each session by creation time, oldest first."""
         self._waiting: dict[SessionChecker, tuple[str, int]] = {}
-        """Sessions that wait for a placement, with the (process, life) of their owner."""
+        """Sessions that wait for a placement, with the process name and restart counter of their owner."""
         self._overtaken: dict[SessionChecker, SessionChecker] = {}
-        """Waiting sessions, each with a younger one that waited too and has been placed since."""
+        """Waiting sessions, each with a younger one that waited too and was placed first, to check that older sessions have priority."""
         self._waited: dict[bytes, frozenset[SessionChecker]] = {}
         """Sessions that were waiting when each log entry was decided, which may be long before it is durable."""
         self._calm_us = -1
@@ -85,8 +85,8 @@ class WorldChecker:
         self.wrong += 1
 
     def struck(self, pnode: Process, causes: int, lasts_us: float) -> None:
-        """Record a PNode's fault for LiveAndCalm. In a contributor, or in one of two updaters, it may cost ``causes`` rollbacks only if a
-        session comes to depend on the PNode while the fault lasts."""
+        """Add ``causes`` to the rollback budget for a PNode's fault. In a contributor, or in one of two updaters, the fault counts only if
+        a session comes to depend on the PNode while it lasts."""
         if causes:
             self._spared.append((pnode, causes, self._world.now_us + lasts_us))
             self._charge()
@@ -284,7 +284,7 @@ class WorldChecker:
             )
 
     def calm(self, since_us: int) -> None:
-        """Record what the flows await, once all sessions have ended and no fault has occurred since ``since_us``."""
+        """Record what each flow awaits, to find stuck ones, once all sessions have ended and no fault has occurred since ``since_us``."""
         if since_us != self._calm_us and self._world.now_us >= since_us + _ANSWER_US:
             self._calm_us = since_us
             self._awaited = {flow: _awaited_by(flow) for _, flow in self._flows()}
@@ -354,7 +354,7 @@ class SessionChecker:
         self._reported_step = 0
         """The newest step that was reported to clients."""
         self._begun_step = 0
-        """The newest step that was begun in the current placement, or its base."""
+        """The newest step that was begun in the session's current placement, or that of the snapshot from which it starts."""
         self.moves = 0
         self.marks_used = 0
         """Number of rollbacks to a peer snapshot, as opposed to a checkpoint in the store."""
@@ -366,17 +366,17 @@ class SessionChecker:
         self._placements: dict[int, SessionState] = {}
         self._accepted_epoch: dict[str, int] = {}
         self.ticket: dict[tuple[str, int], int] = {}
-        """Placement instance of the newest ticket that each (process, life) has accepted."""
+        """Placement instance of the newest ticket that each PNode has accepted, by process name and restart counter."""
         self._open: dict[tuple[int, int], set[int]] = {}
         self._open_instance = 0
         self._done_before: dict[int, frozenset[int]] = {}
         self.opened = 0
-        """The newest step that was opened."""
+        """The newest pipeline step of the session for which the owner has started a microbatch."""
         self.versions: dict[VNodeId, int] = {}
         self._gathered = 0
-        """The newest placement whose updaters were asked for weights."""
+        """Instance of the session's newest placement whose updaters were asked to publish weights."""
         self._working = 0
-        """The newest placement whose updaters have published weights, so that microbatches were handed out."""
+        """Instance of the newest placement in which contributors got microbatches. From then on, only losing all updaters costs a rollback."""
 
     def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
         """Whether losing ``peer`` may cost a rollback while the PNodes in ``affected`` have faults."""
@@ -438,7 +438,7 @@ class SessionChecker:
         self._placements[entry.index], self._begun_step = self.state, self.state.base.step
 
     def _check_peer_snapshot(self, base: Base) -> None:
-        """Check that an uncommitted base is newer than every commit, and that PNodes have its states, equal to the oracle's."""
+        """Check that the peer snapshot that a placement loads is newer than all checkpoints, is held by PNodes, and equals the oracle's."""
         assert self.session is not None
         assert base.manifest is not None
         data = self._store.objects.get(manifest_key(self.session, base.manifest))
@@ -477,7 +477,7 @@ class SessionChecker:
 
     @property
     def acquires(self) -> int:
-        """Number of owners of the session so far."""
+        """Number of ``Acquire`` entries in the session's log, by each of which an orchestrator became its owner or renewed that."""
         return len(self._acquires)
 
     def _committed(self, before: SessionState, entry: Entry) -> None:

@@ -48,7 +48,7 @@ class TrainingClient:
         self._session = ""
         self.seen = 0
         self.forgotten = 0
-        """Last step whose event may be missing at the start of the stream, because the store has lost its loss."""
+        """Step up to which the client accepts that ``StepDone`` events are missing, because their losses vanished with a lost store."""
         self.index = 0
         self.ended = ""
         self.reason = ""

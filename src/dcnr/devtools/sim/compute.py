@@ -69,7 +69,7 @@ class State:
     earlier: Digest = ""
     """The one-step-old weights that the next step reads with ``--delay 1``."""
     sums: dict[VNodeId, tuple[int, list[Digest]]] = field(default_factory=dict)
-    """Gradient sums by the VNode that uses the weights: the step, and one digest per microbatch in the order added."""
+    """Accumulated gradients of these weights, per VNode that uses them: the step, and one digest per microbatch in the order added."""
     oracle: Oracle | None = field(default=None, repr=False, compare=False)
     """Oracle of the session that the state belongs to, while a worker holds it."""
 
@@ -115,7 +115,7 @@ class HashKernels:
         return digest("init", self.seed, vnode, shapes)
 
     def weights_of(self, info: VNodeInfo, states: Mapping[VNodeId, Digest]) -> Digest:
-        """The states that a VNode's kernel reads: its own and the one to which it is tied."""
+        """The digest of the weights that a VNode's kernel reads: its own and those to which it is tied."""
         own = states[info.node.id] if info.parameters else "-"
         return own if info.tied_to is None else f"{own}+{states[info.tied_to]}"
 
@@ -128,7 +128,7 @@ class HashKernels:
         return spread(cost_output, 3.0)
 
     def correct(self, cost_output: Digest, top_k: int) -> tuple[int, ...]:
-        """Numbers of correct predictions, as in :class:`~dcnr.protocol.messages.Loss`."""
+        """Pseudo-random numbers of correct top-1 and top-k predictions, derived from the digest of a loss VNode's output."""
         first = int(cost_output[-2:], 16)
         return (first,) if top_k == 1 else (first, first + int(cost_output[-4:-2], 16))
 
@@ -183,7 +183,7 @@ class _ForwardPass:
     """Weights that each VNode read, and the activations that it saved for the backward pass."""
     losses: dict[VNodeId, float] = field(default_factory=dict)
     outputs: dict[VNodeId, Digest] = field(default_factory=dict)
-    """Output digests of the loss VNodes."""
+    """The output digest of each loss VNode in a simulated forward pass, from which accuracies are derived."""
 
 
 class Oracle:
@@ -201,13 +201,13 @@ class Oracle:
         self.scales: dict[int, float] = {}
 
     def state(self, step: int) -> Mapping[VNodeId, Digest]:
-        """Weights after ``step``; 0 = initial."""
+        """The reference run's weight digests after ``step``, by VNode; step 0 = the initial weights."""
         while len(self.states) <= step:
             self._step(len(self.states))
         return self.states[step]
 
     def stored(self, vnode: VNodeId, step: int) -> State:
-        """The state of a VNode after a step."""
+        """The state of a VNode that a checkpoint of ``step`` must contain, according to the reference run."""
         earlier = self.state(self.recipe.forward_version(step + 1))[vnode] if self.recipe.delay else ""
         return State(vnode=vnode, weights=self.state(step)[vnode], version=self.version(vnode, step), earlier=earlier)
 

@@ -38,7 +38,7 @@ class _StepGradients:
     credited: set[int] = field(default_factory=set)
     sum: Gradients = field(default_factory=dict)
     gathered: list[Gradients] = field(default_factory=list)
-    """Gradients that the updater has gathered, by shard."""
+    """The gradients of one step that a simulated updater has added up so far, by shard."""
     added: set[t.AddSum] = field(default_factory=set)
 
 
@@ -68,7 +68,7 @@ class ModelExecutor:
         self.step = 0
         self._weights: dict[VNodeId, Digest] = {}
         self._steps: dict[int, _StepGradients] = {}
-        """State of each step whose forward weights are loaded."""
+        """Weights and gradients of each step that this simulated worker can compute now: the next one and, with a delay, the one after it."""
 
     def execute(self, task: Any) -> Any:
         """Run a task. Raises :class:`KernelError` if the real process would fail, and :class:`Violation` for a violated invariant."""

@@ -41,7 +41,7 @@ class Faults:
         self._scenario = scenario
         self._waiting: dict[tuple[str, int], list[ScenarioFault]] = {}
         self.last_us = 0
-        """Time at which the last fault ends."""
+        """Virtual time at which all faults that were injected so far are over."""
         self.struck: list[str] = []
         self.resume_due: list[TrainingClient] = []
         self.late = {pnodes[fault.first % len(pnodes)] for fault in scenario.faults if fault.kind == "join"}
@@ -55,7 +55,7 @@ class Faults:
         for time_us in scenario.breaks_us:
             world.at_us(time_us, self._break_random_link)
         self._entries: Counter[tuple[str, str]] = Counter()
-        """Number of durable log entries, by session and kind."""
+        """Number of durable log entries by session and kind, to trigger the faults that wait for the n-th rollback or takeover."""
         world.on_effect = self._effect
         world.on_entry = self._entry
 
@@ -311,7 +311,7 @@ class Faults:
         self._world.after(fault.duration_us, poll)
 
     def _damage(self, fault: ScenarioFault) -> int:
-        """Delete or change an object of the newest commit."""
+        """Delete or corrupt a state object of the newest checkpoint. Returns the number of rollbacks that this may cost."""
         checkers = self._checkers(fault)
         commits = checkers.state.commits
         if not commits or checkers.session is None or commits[-1].manifest is None:

@@ -20,7 +20,7 @@ from dcnr.machine import RequestGone
 from dcnr.protocol import messages as m
 
 _ARRIVALS_US = 5_000_000
-"""Time within which all requests arrive, and the longest wait before each promotion of a release."""
+"""Time within which all simulated inference requests arrive, and the longest wait before each switch of the current release."""
 
 
 class _Connection:
@@ -87,7 +87,7 @@ class InferenceClients:
         self._loop = VirtualLoop(world)
         self._tokens = 0
         self.open = dict.fromkeys(range(count))
-        """Indexes of the requests whose response is not complete."""
+        """Indexes of the simulated inference requests whose response is not complete yet."""
         if count:
             self._loop.start(self._work())
 

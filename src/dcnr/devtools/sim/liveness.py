@@ -18,12 +18,12 @@ from dcnr.session.log import Entry, Kind
 from dcnr.session.recipe import Recipe
 
 MOVE_STEPS = 8
-"""Steps that may be opened before a move: while a placement is computed, during a running peer snapshot or commit, and the step whose state
-is kept. If many steps are open at once, half of this number may follow them."""
+"""Steps that a session may begin before it hands over a leaving host's VNodes: during the placement search, during a running snapshot or
+checkpoint, and the step whose state moves. If many steps are in flight at once, half of this number may follow them."""
 HELD_STEPS = 3
 """Most steps whose states a replica holder may keep: the newest peer snapshot, one in progress, and one whose end it has not learned yet."""
 HELD_FOR_AUDITS = 4
-"""Additional steps that a replica holder may keep in a community: the base states of intervals whose audits are not settled."""
+"""Additional steps whose states a replica holder may keep in a community, because pending audits recompute from them."""
 
 
 @dataclass(slots=True)
@@ -32,14 +32,14 @@ class _PeerSnapshots:
 
     recipe: Recipe
     began_us: float = math.inf
-    """Time at which the first step after the change was opened."""
+    """Time at which the session began its first step after its owner or placement last changed."""
     requested_us: int | None = None
     """Time at which the running peer snapshot was requested."""
     requested_step: int = 0
     step: int = 0
     """Newest step for which a peer snapshot was requested, or should have been."""
     requested: bool = False
-    """Whether any peer snapshot was requested, whatever its result."""
+    """Whether any peer snapshot was requested since the session's owner or placement last changed, whatever its result."""
 
 
 class LivenessChecker:
@@ -54,10 +54,10 @@ class LivenessChecker:
         self.disturbed_until_us = 0
         self._drained: set[tuple[str, int]] = set()
         self._hosted: dict[tuple[str, int], dict[SessionId, tuple[int, int]]] = {}
-        """Sessions of each leaving PNode, by (process, life): the time from which a move counts as late, and the step at that time."""
+        """Sessions that each leaving PNode still hosts, with the time and step from which the delay of their move is counted."""
         self._opened_step: dict[SessionId, int] = {}
         self._open_steps_most: dict[SessionId, int] = {}
-        """Number of steps of each session that may be open at once."""
+        """Per session, the number of steps that its pipeline may have in flight at once."""
         self._snapshots: dict[SessionId, _PeerSnapshots] = {}
         self._snapshot_failed: set[SessionId] = set()
         """Sessions in which a peer snapshot has failed, so that they may back off."""
@@ -70,7 +70,7 @@ class LivenessChecker:
     # --- leaving -------------------------------------------------------------------------------------------
 
     def is_leaving(self, process: Process) -> bool:
-        """Whether the process leaves: it got a signal, or its newest heartbeat says so."""
+        """Whether a PNode is to hand over its VNodes: it is drained, or its newest heartbeat says that it leaves."""
         key = (process.name, process.life)
         return key in self._drained or key in self._hosted
 

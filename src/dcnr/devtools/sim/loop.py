@@ -51,7 +51,7 @@ class VirtualLoop:
         self._world = world
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._last: deque[_Handle] | None = None
-        """Callbacks that run during :meth:`end`, when time no longer advances; ``None`` before."""
+        """Callbacks that the virtual event loop still runs while it shuts down, when time no longer advances; ``None`` before that."""
 
     def time(self) -> float:
         return self._world.now_us / 1e6

@@ -96,7 +96,7 @@ class TwoStores(World):
         self._starting = machines.starting
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.refused: set[str] = set()
-        """Orchestrators that have ended because their store was continued."""
+        """Names of the orchestrators that have exited or refused to start, because the mirror has replaced their store."""
         self.old = [add_orchestrator(self, machines, plan, n) for n in range(plan.orchestrators)]
         self.heir = add_orchestrator(self, machines, plan, 0, "heir")
         memory_bytes = pnode_memory(plan, network, machines.solve)
@@ -191,7 +191,7 @@ class _LossScript:
         self.loss = draw.choice(LOSSES)
         self.last_us = 0
         self.client: TrainingClient | None = None
-        """Second client, which sends the first one's request to the heir."""
+        """The client that repeats the original training request at the orchestrator that has taken over the mirror."""
         self.over = False
         self._step = draw.randint(0, plan.recipe.steps)
         self._first = world.client(world.old)
@@ -273,7 +273,7 @@ class _LossScript:
             world.launch(process)
 
     def _must_notice(self) -> bool:
-        """Whether an old orchestrator that starts now must learn from the mirror or a PNode, before it writes, that it is superseded."""
+        """Whether an orchestrator of the lost store that starts now must learn from the mirror or a PNode that it is superseded."""
         world = self.world
         pnode_knows = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
         return BEGUN in world.mirror.objects and pnode_knows

@@ -32,7 +32,7 @@ SLOW_S = 3.0
 """Largest extra delay of a message from or to a slow peer."""
 RETRANSMISSION_S = 1.0
 PATIENCE_S = 30.0
-"""Time after a partition during which declaring a live peer dead does not count as a false positive."""
+"""Time after a partition begins or heals during which declaring a live peer dead does not count as a false positive."""
 
 
 class CheapKey:
@@ -105,7 +105,7 @@ class GossipPeer:
     noticed_s: dict[PeerId, float] = field(default_factory=dict)
     """Seconds that each orchestrator took to detect this peer's death."""
     seen: int = 0
-    """Number of changes of an orchestrator's membership view that were already evaluated."""
+    """Position in an orchestrator's log of membership changes up to which the simulator has compared them with the truth."""
 
     @property
     def id(self) -> PeerId:
@@ -133,7 +133,7 @@ class SimulatedCommunity:
         self.limits = limits
         self.random = random.Random(seed)
         self.peers: dict[PeerId, GossipPeer] = {}
-        """The newest process of each key, dead ones included."""
+        """The newest simulated process of each peer, dead ones included."""
         self.events: list[tuple[PeerId, str]] = []
         self.messages = 0
         self.mistakes = 0
@@ -237,7 +237,7 @@ class SimulatedCommunity:
             self.after(after, self._unlink, other, peer)
 
     def churn(self, per_hour: float, until: float) -> None:
-        """Replace this share of the PNodes in an hour, at random times. Half of the new ones were there before."""
+        """Replace the share ``per_hour`` of the PNodes every hour, at random times. Half of the replacements are restarts of dead PNodes."""
         pnodes = [peer for peer in self.living() if not peer.orchestrates]
         wait_s = self.random.expovariate(per_hour * len(pnodes) / 3600)
         if self.now + wait_s < until:

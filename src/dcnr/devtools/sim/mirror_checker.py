@@ -65,11 +65,11 @@ class MirrorChecker(WorldChecker):
         self.written: dict[str, bytes] = {}
         """Every session object that was ever written to the first store."""
         self.forbidden: set[tuple[str, int]] = set()
-        """The (process, life) pairs that must not write, because they can learn at startup that their store was superseded."""
+        """Orchestrator starts (name, restart counter) that must not write, because they can learn that the mirror has replaced their store."""
         self.floor = 0
-        """The step of the newest complete commit that the mirror had when the store was lost."""
+        """Step of the mirror's newest complete checkpoint when the store was lost. The session must not continue from an older one."""
         self.began_at: int | None = None
-        """The step from which the session was continued."""
+        """The checkpoint step from which the session was continued on the mirror, after the loss of its store."""
 
     @property
     def _lost_ids(self) -> set[str]:

@@ -25,7 +25,7 @@ class MisbehavingExecutor(Executor):
         super().__init__(table, oracles, all_honest=False)
         self._misbehaviour = Misbehaviour(kind)
         self._last: dict[tuple[bool, int], list[Sent]] = {}
-        """Correct results of the previous microbatch, by (whether forward, segment)."""
+        """Correct output tensors of the previous microbatch, by (whether forward, segment), which a lying PNode may send again."""
 
     def execute(self, task: Task) -> Any:
         lie = self._misbehaviour.lie(task)

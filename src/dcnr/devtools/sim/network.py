@@ -29,9 +29,9 @@ class Link:
     acceptor: Process
     lives: tuple[int, int]
     cut_at: dict[PeerId, float] = field(default_factory=dict)
-    """Time after which each sender's frames no longer arrive."""
+    """Per sender on a broken link, the time after which its messages no longer arrive."""
     last_arrival: dict[tuple[PeerId, int], int] = field(default_factory=dict)
-    """Last arrival per sender and priority class, because there is no overtaking within a class."""
+    """Arrival time of a link's newest message per sender and priority class, so that later ones of that class do not overtake it."""
 
     def other(self, process: Process) -> Process:
         return self.acceptor if process is self.dialler else self.dialler

@@ -23,7 +23,7 @@ Reply = Callable[[Any, bool], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartArguments:
-    """Everything that a state machine needs when its process starts."""
+    """The constructor inputs of a simulated PNode's or orchestrator's state machine, at each start of its process."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -33,7 +33,7 @@ class StartArguments:
     secret: bytes
     seed: int
     clock_s: float
-    """The monotonic clock of the process at the start of the world."""
+    """Offset of the simulated process's monotonic clock from virtual time, in seconds."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -61,7 +61,7 @@ class Process:
     capabilities: Capabilities
     build: Callable[[StartArguments], Any]
     speed: float
-    """Factor on every compute duration."""
+    """Factor by which this simulated PNode's compute times are multiplied; larger is slower."""
     home: dict[str, bytes] = field(default_factory=dict)
     snapshots: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     guarded: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
@@ -71,14 +71,14 @@ class Process:
     admitted: dict[SessionId, tuple[str, ...]] = field(default_factory=dict)
     """Tokens that give access to the snapshot store, by session."""
     lineage: Lineage | None = None
-    """Lineage of an orchestrator's store, in runs with a mirror."""
+    """Ids of an orchestrator's store and of the lost stores that it has replaced, in runs with a mirror."""
     boot: int = 0
     life: int = 0
-    """Counter that increases at every start and stop of the process. Events scheduled for another value are dropped."""
+    """Restart counter of a simulated process, which grows at every start and stop. Events scheduled under an older value are dropped."""
     machine: Any = None
     incarnation: Incarnation = field(default_factory=lambda: Incarnation(boot=0, nonce=""))
     incarnations: dict[int, Incarnation] = field(default_factory=dict)
-    """Incarnation of each life, for frames that arrive after their sender has died."""
+    """The process's incarnation for each value of its restart counter, for messages that arrive after their sender has died."""
     table: HandleTable = field(default_factory=HandleTable)
     executor: Executor | None = None
     model: ModelExecutor | None = None
@@ -89,7 +89,7 @@ class Process:
     """Id of the last ``Close`` task of the data-parallel worker. Tasks with lower ids fail."""
     secret: bytes = b""
     clock_us: int = 0
-    """The monotonic clock of the process at the start of the world."""
+    """Offset of the simulated process's monotonic clock from virtual time, in microseconds."""
     clock_ppm: int = 0
     """Drift of the process's clock from the world's, in parts per million."""
     links: dict[PeerId, Any] = field(default_factory=dict)
@@ -106,7 +106,7 @@ class Process:
     handled_in: tuple[int, int] = (0, 0)
     """Index of the current 100 ms period and the number of events handled in it, to detect endless loops."""
     fail_next: int = 0
-    """Number of compute tasks that will fail because of faults."""
+    """Number of this PNode's next compute tasks that an injected fault makes fail."""
     full: bool = False
     """Whether the PNode's disk is full, so that it cannot store states."""
     misbehave: str = ""

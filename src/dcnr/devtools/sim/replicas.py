@@ -44,7 +44,7 @@ class ServingProcesses:
     def __init__(self, world: Timeline) -> None:
         self._world = world
         self.names: dict[str, str] = {}
-        """Model names, by the prefix of the serving id that appears in response fingerprints."""
+        """Names of the served models, by the id prefix in their responses' fingerprints, so that clients can compute the expected tokens."""
 
     # --- effects -------------------------------------------------------------------------------------------
 

@@ -38,7 +38,7 @@ WHOLE = Only()
 SETTLE_US = 25_000_000
 """Time after the sessions' end within which every handle must be released and every flow answered. A slow store gets more."""
 CALM_US = 6_000_000
-"""Minimum time for which the world keeps running after the sessions' end: longer than a lease."""
+"""Minimum time for which the simulation keeps running after the sessions' end and the last fault: longer than a lease."""
 
 SOLVED_MOST = 1000
 """Size limit of the cache of solved placement problems."""
@@ -69,13 +69,13 @@ class SeedResult:
 
     @property
     def replay(self) -> str:
-        """The command that repeats the run."""
+        """The ``dcnr simulate`` command that repeats this simulator run."""
         part = f" --only {self.only}" if self.only != WHOLE else ""
         return f"dcnr simulate --seeds {self.seed}..{self.seed}{part}"
 
     @property
     def invariant(self) -> str:
-        """The violated invariant, or ''."""
+        """The name of the invariant that the simulator run has violated; '' = none."""
         return self.violation.split(": ")[1] if self.violation else ""
 
 
@@ -151,7 +151,7 @@ def _memoized(solve: Any) -> Any:
 
 
 def _scattered(solve: Any, draw: random.Random, problem: Problem) -> Any:
-    """A random valid placement, if there is a solution."""
+    """Replace the search's pipeline placement by a random one, to check that no placement influences a bit. Other results pass unchanged."""
     answer = solve(problem)
     if isinstance(answer, str) or answer.data_parallel:
         return answer

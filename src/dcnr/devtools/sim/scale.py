@@ -45,7 +45,7 @@ _DISK_US = 5_000
 _JOINING_US = 5_000_000
 """Time within which all PNodes start. The session starts after twice as long."""
 _PAUSE_BYTES = 64 << 10
-"""Bandwidth shares are recomputed at most once in the time that a PNode needs to upload this many bytes."""
+"""Granularity of the bandwidth simulation: rates are recomputed at most once in the time that a PNode needs to upload this many bytes."""
 _CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
 _STRETCHED = ("heartbeat_interval_s", "yellow_after_s", "red_after_s", "red_most_s", "stored_repeat_s", "lease_s")
 _BATCH_US = 10_000
@@ -107,9 +107,9 @@ class ScaleResult:
     orchestrator_cores: float
     """CPU seconds that the orchestrator's state machine and placement search use per virtual second."""
     lost: int
-    """Number of PNodes that were replaced."""
+    """Number of PNodes that left and were replaced during the measured steps."""
     placements: int
-    """Number of times that updaters were placed again."""
+    """Number of times that the session was placed again during the measured steps, such as after the loss of its updaters."""
 
 
 @dataclass(slots=True)

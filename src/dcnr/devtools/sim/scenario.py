@@ -47,7 +47,7 @@ class Scenario:
     classes: int
     speeds: tuple[float, ...]
     memory_share: float
-    """Memory as a share of what the model needs on one PNode; 0 = plenty."""
+    """Memory of each simulated PNode, as a multiple of the least with which all of them together can hold one session; 0 = plenty."""
     latency_us: tuple[int, int]
     store_delay_us: tuple[int, int]
     store_quirks: StoreQuirks
@@ -64,11 +64,11 @@ class Scenario:
     second: Recipe | None = None
     """Recipe of a second concurrent session with the same model on the same PNodes."""
     apart: bool = False
-    """Whether the second client uses another orchestrator first, which then owns the session."""
+    """Whether the second session's client first contacts another orchestrator than the first one's, so that the owners differ."""
     clocks_ppm: tuple[int, ...] = ()
     """Drift of each process's monotonic clock in parts per million, orchestrators first; empty = none."""
     unix_s: tuple[float, ...] = ()
-    """Each orchestrator's wall clock at the start."""
+    """Each simulated orchestrator's wall clock at the start of the simulation, in Unix seconds."""
     community: bool = False
     """Whether the processes form a community, in which PNodes only obey signed epochs."""
     trusted: int = 0
@@ -130,24 +130,24 @@ class Only:
     """A subset of a seed's scenario, as given to ``--only``: ``faults=0+3,pnodes=2,breaks=0``; '' = the complete scenario."""
 
     faults: tuple[int, ...] | None = None
-    """Indexes of the faults that happen."""
+    """Indexes of the scenario's faults that a reduced simulator run keeps; ``None`` = all."""
     pnodes: int | None = None
     orchestrators: int | None = None
     steps: int | None = None
     breaks: int | None = None
-    """0 turns off the scenario's additional link breaks."""
+    """Switch of a reduced simulator run: 0 turns off the scenario's additional link breaks."""
     habits: int | None = None
-    """0 turns off the store's quirks: failed calls, late writes and stale lists."""
+    """Switch of a reduced simulator run: 0 turns off the store's failed calls, late writes and stale lists."""
     clocks: int | None = None
-    """0 turns off clock drift."""
+    """Switch of a reduced simulator run: 0 turns off clock drift."""
     nonfinite: int | None = None
-    """0 turns off the injection of non-finite weights."""
+    """Switch of a reduced simulator run: 0 turns off the injection of non-finite weights."""
     second: int | None = None
-    """0 turns off the second session."""
+    """Switch of a reduced simulator run: 0 turns off the second session."""
     questions: int | None = None
-    """Upper limit on the number of inference requests."""
+    """Upper limit on the number of inference requests in a reduced simulator run."""
     contributors: int | None = None
-    """1 selects the data-parallel variant of the scenario, :func:`with_contributor_faults`."""
+    """Switch of a simulator run: 1 selects the data-parallel variant of the scenario, :func:`with_contributor_faults`."""
 
     @classmethod
     def parse(cls, text: str) -> Only:

@@ -10,7 +10,7 @@ from dcnr.devtools.sim.run import SeedResult, run_seed
 from dcnr.devtools.sim.scenario import ScenarioFault, scenario
 
 RUNS = 100
-"""Most subsets of a scenario that are tried, at about a tenth of a second each."""
+"""Maximum number of reduced scenarios that are run to minimize a failing seed, at about a tenth of a second each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

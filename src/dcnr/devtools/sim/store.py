@@ -45,7 +45,7 @@ class StoreQuirks:
     """Share of creates and lease writes that report a failure but take effect up to ``ghost_us`` later."""
     ghost_us: int = 0
     list_lag_us: int = 0
-    """Lists may miss objects that were created within this time, and contain objects that were deleted within it."""
+    """Staleness of the store's listings: they may miss objects created within this time, and contain objects deleted within it."""
 
 
 class Store:
@@ -55,13 +55,13 @@ class Store:
         self._world = world
         self.delay_us = delay_us
         self._quirks = quirks
-        # A separate generator, so that a store without this behaviour does not change the world's random numbers.
+        # A separate generator, so that these quirks do not change the world's random numbers.
         self._chance = random.Random(f"store habits {seed}")
         self.away = self.read_only = False
         self.cut_from: set[str] = set()
         """Processes that cannot reach the store."""
         self.ghosts = self.list_lags = 0
-        """Numbers of late writes and of outdated lists."""
+        """Counters of the late writes and stale listings that the simulated store has produced, for a run's statistics."""
         self._created_us: dict[str, int] = {}
         self._deleted_us: dict[str, int] = {}
         self.objects: dict[str, bytes] = {}
@@ -327,7 +327,7 @@ class DataService:
         self._on_kept = on_kept
         self._flows = Flows()
         self._uploads: set[tuple[str, int, int]] = set()
-        """Uploads in progress, as (process, life, id of the effect)."""
+        """Uploads in progress, as (process name, restart counter, id of the effect). Removing one cancels it."""
 
     def _call(
         self,

@@ -106,7 +106,7 @@ class Executor:
                 return tasks.CompareDone(deviations=tuple(_deviation(*pair) for pair in zip(*values, strict=True)))
 
     def failed(self, task: tasks.Task) -> None:
-        """Release the handles that a task consumes, also if the task failed."""
+        """Release the saved activations of a failed backward task, as a successful one does."""
         if isinstance(task, tasks.Backward):
             self._table.release(task.saved)
 

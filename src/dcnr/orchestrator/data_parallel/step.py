@@ -350,7 +350,7 @@ class DataParallelStep:
             assignment.changed[peer] = None
 
     def _computed(self, peer: PeerId, each: m.Computed) -> bool:
-        """Record a microbatch's losses. Returns ``False`` if it is not finite, which drops the contributor or, once confirmed, the step."""
+        """Record a microbatch's losses. Returns ``False`` if it is not finite: that drops the contributor, or fails the step if confirmed."""
         losses, untrusted = dict(zip(self._costs, each.losses, strict=True)), self._trust.is_untrusted(peer)
         if each.finite and all(map(math.isfinite, each.losses)):
             if not untrusted:  # The losses of an untrusted PNode count as it has signed them.

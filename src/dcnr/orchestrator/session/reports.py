@@ -25,7 +25,7 @@ class Reports:
             self.record(peer, message)
         elif session.running:
             self.record(peer, message)
-            if not isinstance(message, m.Done) or message.squares:  # A ``Done`` without activation metrics cannot complete a step.
+            if not isinstance(message, m.Done) or message.squares:  # Other ``Done`` reports complete no step.
                 self.finish_steps()
             session.advance()
 
