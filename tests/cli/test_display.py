@@ -105,7 +105,7 @@ def test_a_validation_says_why_the_accuracy_is_missing(known: bool, monkeypatch:
     assert ("too old to count correct predictions" in result.stderr) is not known
 
 
-@pytest.mark.parametrize(("rows", "speed"), [(None, "100 tokens/s"), (20, "20 rows/s")])
+@pytest.mark.parametrize(("rows", "speed"), [(None, "100 tokens/s"), (20, "20 examples/s")])
 def test_the_speed_is_counted_in_rows_where_there_are_no_tokens(
     rows: int | None, speed: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

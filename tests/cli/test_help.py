@@ -72,6 +72,12 @@ def test_headings_of_options_are_in_the_order_of_their_first_use() -> None:
     assert shown["Text"][0].startswith("  --tokenizer")
 
 
+def test_all_defaults_are_shown_in_one_form() -> None:
+    for path, _ in visible(parser()):
+        assert not re.search(r"Default:|\]\s+\[(x|\d|default)", help_of(*path)), path
+    assert "Batches per evaluation. [default: 4; x>=1]" in " ".join(help_of("train").split())
+
+
 @pytest.fixture
 def environment(tmp_path: Path) -> dict[str, str]:
     """An environment whose ``dcnr`` fails if it has loaded anything that is slow or could reach a network."""
@@ -97,6 +103,10 @@ def environment(tmp_path: Path) -> dict[str, str]:
         ("session show --j", ["--json"]),
         ("--version sta", ["status"]),
         ("completion z", ["zsh"]),
+        ("train --optimizer ad", ["adamw", "adam"]),
+        ("train --schedule co", ["cosine", "constant"]),
+        ("train --precision f", ["float32", "float64"]),
+        ("model template l", ["llama"]),
         ("train --data gp", []),  # Then bash completes file names.
     ],
     ids=lambda value: value if isinstance(value, str) else "",

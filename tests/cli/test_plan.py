@@ -15,8 +15,8 @@ from typer.testing import CliRunner
 
 from dcnr.cli.explain import _explain_step, _explain_vnode, _idle, _too_slow
 from dcnr.cli.main import app
-from dcnr.cli.plan import _span, placement_problem
-from dcnr.client.description import plain_reasons
+from dcnr.cli.plan import _span, placement_problem, read_pnodes
+from dcnr.client.description import is_data_parallel, plain_reasons
 from dcnr.errors import Refused, UnknownName
 from dcnr.ids import DatasetId, Epoch, Incarnation, LogIndex, PeerId, VNodeId
 from dcnr.membership.community import NO_COMMUNITY
@@ -128,12 +128,21 @@ def test_a_plan_with_redundancy_has_two_pnodes_for_each_part(tmp_path: Path) -> 
     assert "each pipeline stage needs two PNodes" in result.stderr
 
 
+@pytest.mark.parametrize("bits", [0, 8])
+def test_the_reasons_of_a_placement_show_whether_it_is_data_parallel(tmp_path: Path, bits: int) -> None:
+    pnodes = tmp_path / "pnodes.yaml"
+    pnodes.write_text(PNODES)
+    model = analyse(mlp(inputs=4, hidden=(8,), outputs=1).definition())
+    placement = solve(placement_problem(model, model, Recipe(steps=1, gradient_bits=bits), read_pnodes(pnodes)))
+    assert is_data_parallel(placement.why) == placement.data_parallel == bool(bits)
+
+
 def test_a_plan_for_people(tmp_path: Path) -> None:
     pnodes = tmp_path / "pnodes.yaml"
     pnodes.write_text(PNODES)
     result = dcnr("plan", str(EXAMPLES / "gpt-demo.yaml"), "--pnodes", str(pnodes))
     assert result.exit_code == 0
-    for word in ("predicted", "bubble", "laptop", "desktop", "bytes/step"):
+    for word in ("predicted", "bubble", "laptop", "desktop", "bytes/step", "times as fast on"):
         assert word in result.stdout
     assert "caution" not in result.stdout
     small = dcnr("plan", str(EXAMPLES / "mlp.yaml"), "--pnodes", str(pnodes))

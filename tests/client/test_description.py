@@ -33,6 +33,11 @@ PLACED = {
         ),
         ("second_updater", {"peer": "a" * 32}, "so that two PNodes update the weights"),
         ("placed", PLACED, "placed 2 VNodes on 1 PNode from step 5"),
+        (
+            "placed",
+            PLACED | {"twins": {"a" * 32: "b" * 32}, "why": {"x": "it updates the model as PNode bbbbbbbb does"}},
+            "placed 2 VNodes on 2 updaters for data-parallel training from step 5",
+        ),
         ("twins_disagree", {"peer": "a" * 32, "twin": "b" * 32, "step": 7}, "different results of step 7"),
     ],
 )

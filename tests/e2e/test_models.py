@@ -65,7 +65,7 @@ def imported(hub: Hub, invoke: Invoke) -> dict[str, Any]:
     result = invoke("model", "import-hf", f"https://huggingface.co/{NAME}", "--yes", "--json")
     for fact in (
         "somebody/small-gpt2, revision 607a30d783df",
-        "licence           mit",
+        "license           mit",
         "the connected PNodes have that",
     ):
         assert fact in result.stderr
@@ -101,7 +101,7 @@ def test_a_model_of_the_hub_becomes_a_release(imported: dict[str, Any], invoke: 
     assert len(hub.downloads) == sent
     assert told(invoke("model", "show", NAME, "--json"))[0]["release"] == imported["release"]
     assert NAME in invoke("model", "list").stdout
-    assert "licence" in invoke("model", "show", NAME).stdout
+    assert "license" in invoke("model", "show", NAME).stdout
     listed = told(invoke("model", "list", "--json"))
     assert all({"network", "name", "parameters", "vnodes"} <= line.keys() for line in listed)
 

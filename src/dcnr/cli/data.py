@@ -93,7 +93,7 @@ def add(
         str,
         typer.Option(
             metavar="SESSION|RELEASE",
-            help="Use the tokenizer and the class numbers of this session or release, for `dcnr train --init-from`.",
+            help="Use the tokenizer and the class indices of this session or release, for `dcnr train --init-from`.",
         ),
     ] = "",
     data_from: DataFromOption = "",

@@ -55,9 +55,15 @@ def explain(
             if len(named) != 1:
                 raise
             explanation = _explain_pnode(net, named[0])
+    data_parallel = explanation.pop("data_parallel", False)
     if json:
         print_json(explanation)
     else:
+        if data_parallel:  # The forecast is that of a pipeline, so it does not apply.
+            explanation |= dict.fromkeys(("predicted_step_s", "bubble", "stages", "links"))
+            explanation["training"] = (
+                "data-parallel: updaters host the VNodes, and all contributors compute microbatches"
+            )
         names = Names(every, ids=Verbose.on)
         fields = {name: value for name, value in explanation.items() if value not in ("", None, [])}
         if not Verbose.on:
@@ -191,6 +197,12 @@ def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     return placements
 
 
+def _is_data_parallel(placing: Mapping[str, Any]) -> bool:
+    from dcnr.client.description import is_data_parallel
+
+    return is_data_parallel(placing.get("why", {}))
+
+
 def _why(placing: Mapping[str, Any], vnode: str) -> str:
     unknown = f"the reason is not in log entry {placing['index']}, which an older version of DCNR wrote"
     return str(placing["why"].get(vnode, unknown))
@@ -228,6 +240,7 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
         "why": _why(last, vnode),
         "loaded_from": f"the checkpoint of step {last['base_step']}" if last["base_step"] else "its initial weights",
         "moves": sum(a != b for a, b in pairwise(hosts)),
+        "data_parallel": _is_data_parallel(last),
     }
     if info.state == "waiting":
         # Its previous place does not say where it will be.
@@ -245,9 +258,10 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
     lost = [data["reason"] for _, data in _events(net, "pnode_lost") if data["peer"] == peer]
     sessions = net.sessions()
     runs = [run for run in sessions if run.session in here]
-    why = {}
+    why, data_parallel = {}, []
     for run in runs:
         last = _placements(net, run)[-1]
+        data_parallel.append(_is_data_parallel(last))
         mine = [vnode for vnode, host in last["vnodes"].items() if host == peer]
         if mine:  # Otherwise its VNodes have just moved.
             why[run.session] = _why(last, mine[0])
@@ -266,6 +280,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         or ("" if info.vnodes or info.contributions else _too_slow(net, info, sessions) or _idle(info, sessions)),
         "microbatches": "; ".join(f"session {one.session[:8]}: {one.state}" for one in info.contributions),
         "lost": "; ".join(lost),
+        "data_parallel": bool(runs) and all(data_parallel),
         "stages": [stage for each in expected for stage in each.get("stages", ())],
         "links": [link for each in expected for link in each.get("links", ())],
     }
@@ -336,6 +351,7 @@ def _explain_step(net: Client, info: SessionInfo, step: int) -> dict[str, Any]:
         "learning_rate": event.learning_rate,
         "gradient_scale": event.grad_scale,
         "tokens": event.tokens,
+        "data_parallel": _is_data_parallel(placed),
         "done_unix_s": done_unix_s,
         "measured_step_s": done_unix_s - before_unix_s if done_unix_s and before_unix_s else None,
         "placement": f"log entry {placed['index']}: "

@@ -48,7 +48,7 @@ def _flag(name: str) -> inspect.Parameter:
     declared, about = TRAINING[name], TRAINING[name].metadata
     kind: Any = {"int": int, "float": float, "str": str, "bool": bool}[str(declared.type).removesuffix(" | None")]
     default = None if about["unset"] else declared.default
-    shown = f" [default: {declared.default}]" if about["unset"] and declared.default else ""
+    shown = f" Default: {declared.default}." if about["unset"] and declared.default else ""
     flag = typer.Option(f"--{name.replace('_', '-')}", help=about["help"] + shown, **about["flag"])
     annotation = Annotated[kind | None if default is None else kind, flag]  # type: ignore[valid-type]
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from functools import partial
 from typing import Any
@@ -28,8 +29,14 @@ def _write_sections(command: Any, context: Any, formatter: Any) -> None:
     for parameter in command.get_params(context):
         if row := parameter.get_help_record(context):
             default = "Arguments" if parameter.param_type_name == "argument" else "Options"
-            parameters.setdefault(parameter.rich_help_panel or default, []).append(row)
+            parameters.setdefault(parameter.rich_help_panel or default, []).append((row[0], _bracket_default(row[1])))
     for heading, rows in (*commands.items(), *parameters.items()):
         if rows:
             with formatter.section(heading):
                 formatter.write_dl(rows)
+
+
+def _bracket_default(text: str) -> str:
+    """Moves a final sentence ``Default: ...`` into the brackets in which Typer shows defaults and ranges."""
+    found = re.fullmatch(r"(.*) Default: (.*)\.(?:  \[(.*)\])?", text)
+    return f"{found[1]}  [default: {'; '.join(filter(None, found.groups()[1:]))}]" if found else text

@@ -188,7 +188,7 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[Nod
     return {
         "model": f"{on_hub.name}, revision {on_hub.revision[:12]}",
         "parameters": number(parameters),
-        "licence": on_hub.licence or "not known: see its page",
+        "license": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
         **fitting(definition, nodes),
     }

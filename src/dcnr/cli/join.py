@@ -68,10 +68,10 @@ def join(
     ] = None,
     up: Annotated[
         str | None,
-        typer.Option(metavar="SIZE", help="Most bytes per second to send, such as 500K. Default: unlimited."),
+        typer.Option(metavar="SIZE", help="Maximum bytes per second to send, such as 500K. Default: unlimited."),
     ] = None,
     down: Annotated[
-        str | None, typer.Option(metavar="SIZE", help="Most bytes per second to receive. Default: unlimited.")
+        str | None, typer.Option(metavar="SIZE", help="Maximum bytes per second to receive. Default: unlimited.")
     ] = None,
     listen: Annotated[
         str | None,

@@ -28,7 +28,7 @@ app = typer.Typer(
 @app.command("template")
 @command
 def template(
-    kind: Annotated[str, typer.Argument(help="gpt, llama or mlp.")],
+    kind: Annotated[str, typer.Argument(help="gpt, llama or mlp.", autocompletion=lambda: ["gpt", "llama", "mlp"])],
     preset: Annotated[
         str | None, typer.Option(help="Predefined sizes: demo, published-small, published-large (gpt only).")
     ] = None,

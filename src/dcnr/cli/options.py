@@ -7,6 +7,8 @@ from typing import Annotated
 
 import typer
 
+from dcnr.session.recipe import OPTIMIZERS
+
 # --- of most commands ----------------------------------------------------------------------------------------
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")]
@@ -24,7 +26,9 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Download a model without
 
 # --- of a recipe ---------------------------------------------------------------------------------------------
 
-OptimizerOption = Annotated[str, typer.Option("--optimizer", help="adamw, adam, sgd or muon.")]
+OptimizerOption = Annotated[
+    str, typer.Option("--optimizer", help="adamw, adam, sgd or muon.", autocompletion=lambda: list(OPTIMIZERS))
+]
 MomentumOption = Annotated[
     float | None, typer.Option("--momentum", help="Momentum of sgd and muon. Default: 0.95 for muon, 0 for sgd.")
 ]
@@ -34,7 +38,9 @@ MomentumOption = Annotated[
 ClassesOption = Annotated[
     str,
     typer.Option(
-        "--classes", metavar="COLUMN,...", help="Number the labels in these columns of new data, in sorted order."
+        "--classes",
+        metavar="COLUMN,...",
+        help="Encode the labels in these columns of new data as class indices, in sorted order.",
     ),
 ]
 DataFromOption = Annotated[
@@ -47,7 +53,7 @@ DataFromOption = Annotated[
 ]
 SkipOption = Annotated[
     bool,
-    typer.Option("--skip-unreadable", help="Leave out text files that are no text, or damaged, and name them."),
+    typer.Option("--skip-unreadable", help="Skip and list text files that are binary or damaged."),
 ]
 
 # --- of commands that follow a session -----------------------------------------------------------------------
@@ -77,8 +83,8 @@ GroupOption = Annotated[
     str | None,
     typer.Option(
         "--group",
-        metavar="CODE",
-        help="Be no PNode, but lend memory and threads to the leader of a group, which prints this code.",
+        metavar="SECRET@HOST:PORT",
+        help="Run as a group machine instead of a PNode: lend memory and threads to the leader of a group, which prints this value.",
     ),
 ]
 MACHINE_NAME = "Name shown to others. Default: the host name; in a community, two words derived from its id."

@@ -181,7 +181,7 @@ def plan(
     if isinstance(solution, str):
         raise NoCapacity(solution)
     prediction = forecast(run, recipe, solution.spots, solution.stages)
-    unit = "tokens" if predicts_tokens(run) else "rows"
+    unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
     for stage in prediction["stages"]:
         stage["why"] = solution.why[stage["vnodes"][0]]
         if stage["pnode"] in problem.twins:
@@ -195,9 +195,9 @@ def plan(
     print_fields(
         {
             "model": f"{run.definition.name}, {run.id[:12]}",
-            "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[f'{unit}_per_s'])} {unit}/s",
+            "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[key])} {unit}/s",
             "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
-            "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} open",
+            "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} in flight",
             "data-parallel": _advice(data_parallel, prediction, recipe),
             **({"caution": CAUTION} if prediction["underestimated"] else {}),
         }
@@ -287,21 +287,18 @@ def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) ->
 
 
 def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any], recipe: Recipe) -> str:
-    """Returns advice on whether data-parallel training would be faster than the pipeline."""
+    """Returns the speed of data-parallel training relative to the pipeline, and the batch from which it pays if this one is too small."""
     if data_parallel is None:
         return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
     count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
-    if not count:
-        return "not faster: PNodes would exchange gradients for longer than they compute"
-    if count > recipe.microbatches:
-        return (
-            f"faster from {count} microbatches on: --gradient-bits {GRADIENT_BITS} --microbatches {count} "
-            f"--batch-size {count * recipe.rows}"
-        )
     gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
+    speed = f"{gain:.2f} times as fast on {best} PNode{'s' * (best > 1)} with --gradient-bits {GRADIENT_BITS}"
+    if not count:
+        return f"{speed}; never clearly faster than a pipeline without bubbles"
+    if count > recipe.microbatches:
+        return f"{speed}; clearly faster than a pipeline without bubbles from --microbatches {count} --batch-size {count * recipe.rows} on"
     return (
-        f"{gain:.1f} times as fast on {best} PNodes with --gradient-bits {GRADIENT_BITS}"
-        f"{f', {delayed:.1f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
+        f"{speed}{f', {delayed:.2f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
         f"each sends {size(data_parallel['bytes_per_pnode_and_step'])} in a step"
     )
 

@@ -64,7 +64,7 @@ def _is_current(info: ReleaseInfo) -> str:
 
 def print_releases(releases: Iterable[ReleaseInfo]) -> None:
     print_table(
-        ("release", "name", "size", "licence", "current", "sessions", "model", "from"),
+        ("release", "name", "size", "license", "current", "sessions", "model", "from"),
         (
             (
                 info.id[:12],
@@ -106,7 +106,7 @@ def print_release(info: ReleaseInfo) -> None:
         "name": release.name,
         "model": f"{info.shown_model}, {release.network[:12]}",
         "size": size(release.size_bytes),
-        "licence": release.licence or "not known",
+        "license": release.licence or "not known",
         "from": came_from(info),
         "added": moment(info.added_unix_s),
         "standing": _standing(info),

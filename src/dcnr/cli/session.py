@@ -309,7 +309,7 @@ def verify(
             envvar="DCNR_SESSION_VERIFY_FROM",
             min=0,
             metavar="S",
-            help="First step to verify. Default: the first step.",
+            help="Start from the state after this step, so S + 1 is the first that is verified; 0 = the initial weights.",
         ),
     ] = 0,
     last: Annotated[
@@ -328,7 +328,7 @@ def verify(
     """Recompute steps in one process, and compare every bit.
 
     Only checkpoints have hashes of states, so the range is widened to checkpoints: it starts at the newest stored one at
-    or before S, or at the first step. The newest two checkpoints are stored.
+    or before S, or at the initial weights. The newest two checkpoints are stored.
     """
     from dcnr.cli.processes.recomputing import collect, recompute
 

@@ -27,7 +27,7 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.session.options import DATA, EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.session.recipe import Optimizer, Recipe, Schedule
+from dcnr.session.recipe import SCHEDULES, Optimizer, Recipe, Schedule
 
 BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
@@ -109,15 +109,16 @@ def train(
     lr: Annotated[float, typer.Option(help="Peak learning rate.")] = Optimizer().lr,
     betas: Annotated[
         str | None,
-        typer.Option(metavar="B1,B2", help="Decay rates of adamw, adam and muon. [default: 0.9,0.999]"),
+        typer.Option(metavar="B1,B2", help="Decay rates of adamw, adam and muon. Default: 0.9,0.999."),
     ] = None,
-    eps: Annotated[float | None, typer.Option(help="Epsilon of adamw, adam and muon. [default: 1e-8]")] = None,
+    eps: Annotated[float | None, typer.Option(help="Epsilon of adamw, adam and muon. Default: 1e-8.")] = None,
     weight_decay: Annotated[float | None, typer.Option(help="Weight decay. Default: 0.01 for adamw, else 0.")] = None,
     momentum: MomentumOption = None,
     schedule: Annotated[
         str,
         typer.Option(
-            help="Learning rate after the warm-up: cosine, linear, wsd (decays in the last fifth of the steps) or constant."
+            help="Learning rate after the warm-up: cosine, linear, wsd (decays in the last fifth of the steps) or constant.",
+            autocompletion=lambda: list(SCHEDULES),
         ),
     ] = Schedule().kind,
     warmup: Annotated[int, typer.Option(min=0, help="Steps of linear warm-up, at most --steps.")] = Schedule().warmup,
@@ -129,7 +130,7 @@ def train(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="The dataset's column for an input, or for the target of a cost, as in x=input_ids. Several columns of new data can be "
+            help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
             "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
         ),
     ] = None,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from dcnr.client.validation import evaluated_rows, scores
 from dcnr.session import events as e
@@ -35,6 +35,8 @@ def describe(event: e.SessionEvent, details: bool = False) -> str | None:
             hosts = sorted(set(event.vnodes.values()))
             several = "s" * (len(hosts) > 1)
             count = f"{len(hosts)} pair{several} of PNodes" if event.twins else f"{len(hosts)} PNode{several}"
+            if is_data_parallel(event.why):
+                count = f"{'2 updaters' if event.twins else '1 updater'} for data-parallel training"
             start = f"from step {event.base_step}" if event.base_step else "from the beginning"
             return f"placed {len(event.vnodes)} VNodes on {count} {start}" + f" (log entry {event.index})" * details
         case e.PNodeLost():
@@ -111,6 +113,11 @@ def explain(kind: str, data: str) -> tuple[Level, str]:
             return _LEVELS.get(type(event), Level.INFO), describe(event, isinstance(event, e.RecoveryPhase)) or ""
 
 
+def is_data_parallel(why: Mapping[str, str]) -> bool:
+    """Whether a placement is data-parallel. Events show that only in ``why``, the reason for each VNode's host."""
+    return any("it updates the model" in reason for reason in why.values())
+
+
 def plain_reasons(why: str) -> str:
     """Returns the reasons for a placement without the PNodes' measurements, which only --verbose shows."""
     return _FIGURES.sub(r"its speed and memory fit \1 of the work", why)
@@ -157,7 +164,7 @@ class Meter:
         self.loss: float | None = None
         self.validation: float | None = None
         self.unit = "tokens"
-        """Unit of the throughput: ``tokens`` or, if the model does not predict any, ``rows``."""
+        """Unit of the throughput: ``tokens`` or, if the model does not predict any, ``rows`` (examples), as in the keys of logs."""
         self._recent: deque[tuple[float, int]] = deque(maxlen=SPEED_STEPS + 1)
 
     def take(self, event: e.SessionEvent) -> None:
@@ -196,5 +203,5 @@ class Meter:
         if self.validation is not None:
             parts.append(f"validation {self.validation:.4f}")
         if self.per_s:
-            parts.append(f"{self.per_s:,.0f} {self.unit}/s")
+            parts.append(f"{self.per_s:,.0f} {'examples' if self.unit == 'rows' else self.unit}/s")
         return "  ".join(parts)

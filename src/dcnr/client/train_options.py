@@ -23,7 +23,7 @@ class TrainOptions(RecipeOptions):
 
     ``model``: a graph, a model file, a registered model, or a release, whose weights are then the initial ones.
     ``data``: files, a dict of arrays, or the name or handle of a dataset.
-    ``columns`` maps inputs, and targets of costs, to columns of the dataset, as in ``{"x": "input_ids"}``. Several columns of new data can
+    ``columns`` maps inputs, and targets of losses, to columns of the dataset, as in ``{"x": "input_ids"}``. Several columns of new data can
     be one input, see :meth:`add_data`, which also describes ``classes``, ``skip_unreadable`` and ``on_progress``.
     ``told`` is called with a warning about each column that is read although neither the model nor ``columns`` names it, and about what may
     surprise in new data, such as columns that are left out.
@@ -36,17 +36,22 @@ class TrainOptions(RecipeOptions):
     epochs: int | None = option(None, LENGTH, "Passes over the data, in place of --steps.", min=1)
     name: str = option("", "", "A name for the session, usable as its id.")
     tokenizer: str | None = option(
-        None, DATA, "For text files: bpe:N, bytes or a tokenizer file. [default: bpe of the model's vocabulary]"
+        None, DATA, "For text files: bpe:N, bytes or a tokenizer file. Default: bpe of the model's vocabulary."
     )
     optimizer: Optimizer | None = None
     schedule: Schedule | None = None
     init_from: str = option(
         "",
         MODEL,
-        "Start with these weights and a new optimizer state. New files get their tokenizer and class numbers; other data must have them.",
+        "Start with these weights and a new optimizer state. New files get their tokenizer and class indices; other data must have them.",
         metavar="RELEASE|SESSION[@STEP]",
     )
-    precision: str = option("", MODEL, "float32, float64 or bf16. Default: as in the model file.")
+    precision: str = option(
+        "",
+        MODEL,
+        "float32, float64 or bf16. Default: as in the model file.",
+        autocompletion=lambda: ["float32", "float64", "bf16"],
+    )
     columns: Wanted | None = None
     classes: str | Sequence[str] = ()
     skip_unreadable: bool = False
@@ -59,7 +64,7 @@ class TrainOptions(RecipeOptions):
         if (steps is None) == (epochs is None):
             raise UsageError("expected either steps or epochs" + ("" if steps is None else ", found both"))
         if epochs is not None and (type(epochs) is not int or epochs < 1):
-            raise UsageError(f"epochs must be a whole number of at least 1, found {epochs!r}", argument="epochs")
+            raise UsageError(f"epochs must be an integer of at least 1, found {epochs!r}", argument="epochs")
         return Recipe(
             steps=1 if steps is None else steps,
             optimizer=self.optimizer or Optimizer(),

@@ -18,7 +18,7 @@ MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
 GRADIENT_BITS = (0, 8, 16)
 QUANTIZED_MICROBATCHES_MOST = 1 << 16
-"""Most microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
+"""Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
 COUNT_MOST = 2**53
 """Largest count, such as a step or a batch size. A float represents all counts up to it exactly."""
 SEED_MOST = 2**63 - 1
@@ -154,12 +154,17 @@ class RecipeOptions:
     ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.session.options.added`."""
 
     batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
-    microbatches: int = option(4, LENGTH, "Parts of a batch, to keep all PNodes busy; must divide --batch-size.", min=1)
+    microbatches: int = option(
+        4,
+        LENGTH,
+        "Microbatches per step (gradient accumulation), which keep all PNodes busy; must divide --batch-size.",
+        min=1,
+    )
     clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = no clipping.")
     clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
     seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
     checkpoint_every: int = option(
-        20, EVALUATION, "Most steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
+        20, EVALUATION, "Maximum steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
     )
     eval_every: int = option(
         0, EVALUATION, "Evaluate the first checkpoint at or after every N steps; 0 = never.", min=0
@@ -198,7 +203,8 @@ class RecipeOptions:
     exact: str = option(
         "best",
         PARALLELISM,
-        "best (PNodes of one numeric class if they suffice) or portable (wait for PNodes with --portable).",
+        "How results stay bit-identical across machines: best (use PNodes of one numeric class if they suffice) or portable (wait for "
+        "PNodes with --portable).",
         before="best",
     )
 
@@ -235,7 +241,7 @@ class Recipe(RecipeOptions):
         for name, (count, least) in counts.items():
             # Require exactly this type, because 2.0 and True would change the bytes of the record.
             if type(count) is not int or (least is not None and count < least):
-                expected = "a whole number" if least is None else f"a whole number of at least {least}"
+                expected = "an integer" if least is None else f"an integer of at least {least}"
                 raise _wrong(name, f"must be {expected}, found {_shown(count)}")
             if least is None and abs(count) > SEED_MOST:
                 raise _wrong(name, f"must be from {-SEED_MOST} to {SEED_MOST}, found {_shown(count)}")
@@ -245,7 +251,7 @@ class Recipe(RecipeOptions):
             raise _wrong(
                 "batch_size",
                 f"{self.batch_size} is not divisible by {self.microbatches} microbatches: choose another number of "
-                "microbatches, because each must have the same number of rows",
+                "microbatches, because each must have the same number of examples",
             )
         choices: dict[str, tuple[object, Collection[str]]] = {
             "optimizer": (self.optimizer.kind, OPTIMIZERS),

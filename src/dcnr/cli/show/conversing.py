@@ -129,7 +129,7 @@ class _StreamedResponse:
         text = f"{self._tokens} token{'s' * (self._tokens != 1)}"
         if self._last_s > self._first_s:
             text += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
-        text += {STOPPED: ", stopped", LENGTH: ", cut off: no more were allowed"}.get(self.finish, "")
+        text += {STOPPED: ", stopped", LENGTH: ", truncated at the token limit"}.get(self.finish, "")
         names = " and ".join(map(invented, sorted(self._untrusted)))
         return text + (f", written by {names}, which no operator certifies" if names else "")
 

@@ -95,16 +95,16 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
             "rewrites": ", ".join(network.rewrites) or "none",
             "vnodes": f"{len(network.vnodes)} in {len(network.groups)} kernel groups",
             "parameters": f"{total.parameters:,}",
-            "FLOPs": f"{per_token}{number(total.flops_per_row)} per row{tokens}, forward; a training step takes about "
+            "FLOPs": f"{per_token}{number(total.flops_per_row)} per example{tokens}, forward; a training step takes about "
             "three times that",
             "training": f"{size(total.training.total)} on one PNode: {_spent(total.training)}",
             "serving": f"{size(total.serving.total)}",
-            "counted with": f"{recipe.rows} rows per microbatch, {window} microbatches open, {recipe.optimizer.kind}",
+            "counted with": f"{recipe.rows} examples per microbatch, {window} microbatches in flight, {recipe.optimizer.kind}",
         }
     )
     say("")
     print_table(
-        ("vnode", "type", "group", "outputs", "params", "FLOPs/row", "training", "serving"),
+        ("vnode", "type", "group", "outputs", "params", "FLOPs/example", "training", "serving"),
         (
             (
                 *part.vnodes,
@@ -120,7 +120,7 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
     if several:
         say("")
         print_table(
-            ("kernel group", "vnodes", "parameters", "FLOPs/row", "training", "serving"),
+            ("kernel group", "vnodes", "parameters", "FLOPs/example", "training", "serving"),
             ((index, _span(part.vnodes), *_cells(part)) for index, part in several),
         )
     if stats.edges:

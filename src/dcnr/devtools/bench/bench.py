@@ -11,26 +11,26 @@ from dcnr.cli.show.output import command, print_json
 from dcnr.errors import UsageError
 
 BENCHMARKS = {
-    "train": ("dcnr.devtools.bench.train", "training speed and memory, compared with PyTorch"),
-    "finetune": ("dcnr.devtools.bench.finetune", "speed of training GPT-2, compared with transformers"),
-    "gradients": ("dcnr.devtools.bench.gradients", "loss after training with quantized gradients"),
-    "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup, on 2 real and up to 1,000 simulated PNodes"),
-    "group": ("dcnr.devtools.bench.group", "speed and memory of a group of two machines, compared with one PNode"),
-    "head": ("dcnr.devtools.bench.head", "memory of the last layer with its loss"),
+    "train": ("dcnr.devtools.bench.train", "pipeline-parallel throughput and memory, against PyTorch"),
+    "finetune": ("dcnr.devtools.bench.finetune", "GPT-2 fine-tuning throughput, against transformers"),
+    "gradients": ("dcnr.devtools.bench.gradients", "validation loss with quantized gradients"),
+    "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup: 2 real PNodes, up to 1,000 simulated"),
+    "group": ("dcnr.devtools.bench.group", "throughput and memory of a group of two, against one PNode"),
+    "head": ("dcnr.devtools.bench.head", "memory of the fused output layer and loss"),
     "portable": ("dcnr.devtools.bench.portable", "speed of portable kernels"),
-    "overhead": ("dcnr.devtools.bench.overhead", "CPU time of the orchestrator and a client"),
+    "overhead": ("dcnr.devtools.bench.overhead", "CPU use of the orchestrator and a client"),
     "placement": ("dcnr.devtools.bench.placement", "time to place 2,000 VNodes on 1,000 PNodes"),
     "link": ("dcnr.devtools.bench.link", "bandwidth use and heartbeat delay on a slow connection"),
-    "tls": ("dcnr.devtools.bench.tls", "what encryption costs"),
-    "mirror": ("dcnr.devtools.bench.mirror", "what a store mirror costs"),
+    "tls": ("dcnr.devtools.bench.tls", "cost of encryption"),
+    "mirror": ("dcnr.devtools.bench.mirror", "cost of a store mirror"),
     "recovery": ("dcnr.devtools.bench.recovery", "time until training continues after a process is killed"),
-    "membership": ("dcnr.devtools.bench.membership", "failure detection among up to 10,000 simulated peers"),
-    "tolerance": ("dcnr.devtools.bench.tolerance", "rounding differences, and the errors that audits still detect"),
-    "trust": ("dcnr.devtools.bench.trust", "how soon audits detect wrong results, and what they cost"),
-    "serve": (
-        "dcnr.devtools.bench.serve",
-        "prefill and decode speed, compared with transformers and llama.cpp; latency and failover in a network",
+    "membership": (
+        "dcnr.devtools.bench.membership",
+        "failure detection time and traffic, up to 10,000 simulated peers",
     ),
+    "tolerance": ("dcnr.devtools.bench.tolerance", "rounding across numeric classes; smallest detected error"),
+    "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
+    "serve": ("dcnr.devtools.bench.serve", "inference speed against transformers and llama.cpp; latency"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
@@ -38,13 +38,7 @@ BENCHMARKS = {
 
 @command
 def bench(
-    name: Annotated[
-        str,
-        typer.Argument(
-            metavar="[NAME]",
-            help=f"One of: {'; '.join(f'{name} ({about})' for name, (_, about) in BENCHMARKS.items())}.",
-        ),
-    ] = "train",
+    name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
     full: Annotated[
         bool, typer.Option("--full", help="For recovery: train for ten minutes under kills, instead of one and a half.")
@@ -101,3 +95,7 @@ def bench(
     benchmark = importlib.import_module(BENCHMARKS[name][0])
     for figure in benchmark.measure(rounds, **chosen):
         print_json(figure)
+
+
+# "\b" keeps the lines of a paragraph from being wrapped.
+bench.__doc__ = f"{bench.__doc__}\n\n\b\n" + "\n".join(f"{name:11} {about}" for name, (_, about) in BENCHMARKS.items())

@@ -36,15 +36,15 @@ def demo(
             help=f"Training steps; a PNode is killed after half of them. Default: {STEPS}, with --liar {LIAR_STEPS}.",
         ),
     ] = None,
-    seed: Annotated[int, typer.Option(help="Seed of initial weights and the order of examples.")] = 0,
+    seed: Annotated[int, typer.Option(help="Seed of initial weights and data order.")] = 0,
     liar: Annotated[
         bool,
-        typer.Option("--liar", help="Do not kill a PNode. Instead, an audit catches one that lies."),
+        typer.Option("--liar", help="Do not kill a PNode. Instead, an audit catches one that cheats."),
     ] = False,
 ) -> None:
-    """Train a small language model while a PNode is killed or lies.
+    """Train a small model while a PNode is killed or cheats.
 
-    Three PNodes train it, and one is killed halfway. At the end, steps are recomputed to check that no bit was lost.
+    Three PNodes train a language model, and one is killed halfway. At the end, steps are recomputed to check that no bit was lost.
     """
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
