@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.gateway.ports import LanguageModel, ModelRegistry, Prompt
+from dcnr.gateway.ports import Prompt, TextModel, TextModels
 from dcnr.gateway.responses import CompletionParams, TextChunk, complete
 from dcnr.inference.sampling_defaults import own_sampling
 
@@ -33,7 +33,7 @@ class ChatSettings:
 class Conversation:
     """Chat history with the model ``name`` in ``network``. The model's weights may change between two messages."""
 
-    def __init__(self, network: ModelRegistry, name: str, settings: ChatSettings) -> None:
+    def __init__(self, network: TextModels, name: str, settings: ChatSettings) -> None:
         self.history: list[tuple[str, str]] = []
         """Pairs of user message and response. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
@@ -42,7 +42,7 @@ class Conversation:
         self._name = name
         self._settings = settings
 
-    async def model(self) -> LanguageModel:
+    async def model(self) -> TextModel:
         """Looks up the model. Raises :class:`~dcnr.errors.UnknownName`, or :class:`~dcnr.errors.InvalidData` if it reads no text."""
         return await self._network.model(self._name)
 
@@ -72,7 +72,7 @@ class Conversation:
             if text.strip():
                 self.history.append((question, text.strip()))
 
-    async def _fitting_prompt(self, model: LanguageModel, question: str) -> Prompt:
+    async def _fitting_prompt(self, model: TextModel, question: str) -> Prompt:
         """Builds the prompt, dropping the oldest exchanges if it would leave too little of the context for the response."""
         room = model.context - min(self._settings.max_tokens, model.context // 4)
         prompt = await self._prompt(model, question)
@@ -88,7 +88,7 @@ class Conversation:
             )
         return prompt
 
-    async def _prompt(self, model: LanguageModel, question: str) -> Prompt:
+    async def _prompt(self, model: TextModel, question: str) -> Prompt:
         messages: list[Mapping[str, Any]] = []
         if self._settings.system:
             messages.append({"role": "system", "content": self._settings.system})

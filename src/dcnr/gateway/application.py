@@ -14,11 +14,11 @@ from dcnr.gateway import chat_completions, completions, dashboard, models, monit
 from dcnr.gateway.errors import refuse
 from dcnr.gateway.generation import Gateway
 from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
-from dcnr.gateway.ports import ModelRegistry, NetworkState
+from dcnr.gateway.ports import NetworkState, TextModels
 
 
 def application(
-    network: ModelRegistry, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
+    network: TextModels, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
 ) -> Starlette:
     """Builds the gateway's application: the API and, with ``watched``, the dashboard."""
     routes = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES, *monitoring.ROUTES]

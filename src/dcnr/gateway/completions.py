@@ -13,7 +13,7 @@ from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import ResponseFormat, gateway_of, read_generation, read_request, respond
 from dcnr.gateway.messages import fewest_tokens
-from dcnr.gateway.ports import LanguageModel, Tokenizer
+from dcnr.gateway.ports import TextModel, Tokenizer
 from dcnr.gateway.responses import TextChunk
 from dcnr.gateway.tokenization import finite, read_tokens, token_text
 from dcnr.protocol.inference import TokenLogprobs
@@ -49,7 +49,7 @@ async def _complete(request: Request) -> Response:
     return await respond(request, generation, response_format)
 
 
-async def _read_prompts(fields: Fields, model: LanguageModel, most: int) -> list[tuple[int, ...]]:
+async def _read_prompts(fields: Fields, model: TextModel, most: int) -> list[tuple[int, ...]]:
     """Parses and tokenizes ``prompt``: a string, a list of token ids, or a list of up to ``most`` of either."""
     given = fields.get("prompt")
     several = given if isinstance(given, list) and given and not isinstance(given[0], int) else [given]

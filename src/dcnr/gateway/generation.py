@@ -19,7 +19,7 @@ from dcnr.errors import DCNRError, UsageError
 from dcnr.gateway.errors import TOO_LONG, described
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.ports import LanguageModel, ModelRegistry, Prompt
+from dcnr.gateway.ports import Prompt, TextModel, TextModels
 from dcnr.gateway.responses import CompletionParams, TextChunk, complete, interleave
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.detokenizer import begins_text
@@ -34,7 +34,7 @@ _SEED_MOST = 2**63 - 1
 class Gateway:
     """The state that all endpoints share, as ``request.app.state.gateway``."""
 
-    network: ModelRegistry
+    network: TextModels
     limits: Limits
     metrics: Metrics
 
@@ -44,8 +44,8 @@ def gateway_of(request: Request) -> Gateway:
     return gateway
 
 
-async def read_request(request: Request) -> tuple[Fields, LanguageModel]:
-    """The fields of a request, and its model. Raises :class:`UsageError` and the errors of :meth:`ModelRegistry.model`."""
+async def read_request(request: Request) -> tuple[Fields, TextModel]:
+    """The fields of a request, and its model. Raises :class:`UsageError` and the errors of :meth:`TextModels.model`."""
     fields = Fields.of(await request.body())
     refuse_unsupported(fields)
     return fields, await gateway_of(request).network.model(model_name(fields))
@@ -64,7 +64,7 @@ class GenerationRequest:
 
     name: str
     """The model's name as the client gave it."""
-    model: LanguageModel
+    model: TextModel
     prompts: Sequence[tuple[int, ...]]
     completions: Sequence[CompletionParams]
     """The parameters of each completion: ``n`` per prompt, in the order of the prompts."""
@@ -78,7 +78,7 @@ class GenerationRequest:
 def read_generation(
     fields: Fields,
     limits: Limits,
-    model: LanguageModel,
+    model: TextModel,
     prompts: Sequence[tuple[int, ...]],
     *,
     max_tokens: int | None,
@@ -131,9 +131,7 @@ def read_generation(
     )
 
 
-def _read_length(
-    fields: Fields, limits: Limits, model: LanguageModel, prompt: Sequence[int], default: int | None
-) -> int:
+def _read_length(fields: Fields, limits: Limits, model: TextModel, prompt: Sequence[int], default: int | None) -> int:
     name = "max_completion_tokens" if fields.get("max_completion_tokens") is not None else "max_tokens"
     room = model.context - len(prompt)
     if fields.get(name) is None and default is None:
@@ -179,7 +177,7 @@ def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
     return tuple(text for text in texts if text)
 
 
-def _read_stop_tokens(fields: Fields, limits: Limits, model: LanguageModel) -> tuple[int, ...]:
+def _read_stop_tokens(fields: Fields, limits: Limits, model: TextModel) -> tuple[int, ...]:
     given, vocab = fields.get("stop_token_ids") or [], model.tokenizer.vocab
     most = limits.max_stop_tokens - len(model.ends)
     if (
@@ -211,7 +209,7 @@ class ResponseFormat:
 
 
 async def respond(request: Request, generation: GenerationRequest, response_format: ResponseFormat) -> Response:
-    """Generates all completions of a request, as JSON or as server-sent events. Raises the errors of :meth:`LanguageModel.stream`."""
+    """Generates all completions of a request, as JSON or as server-sent events. Raises the errors of :meth:`TextModel.stream`."""
     reply = _ResponseWriter(gateway_of(request), generation, response_format)
     return EventStream(reply.events()) if generation.stream else JSONResponse(await reply.whole())
 

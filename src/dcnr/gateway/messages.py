@@ -7,7 +7,7 @@ from typing import Any
 
 from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.ports import LanguageModel, Prompt
+from dcnr.gateway.ports import Prompt, TextModel
 
 _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant"}
 """Maps the roles of the API to those of chat templates."""
@@ -16,12 +16,12 @@ _TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
 
-def fewest_tokens(model: LanguageModel, characters: int) -> int:
+def fewest_tokens(model: TextModel, characters: int) -> int:
     """A lower bound for the tokens of a text, with which hopeless prompts are refused before they are tokenized."""
     return characters // max(model.tokenizer.longest, _TOKEN_CHARACTERS_LEAST)
 
 
-async def read_conversation(fields: Fields, model: LanguageModel, *, any_length: bool = False) -> Prompt:
+async def read_conversation(fields: Fields, model: TextModel, *, any_length: bool = False) -> Prompt:
     """The prompt of a chat request. ``any_length``: it need not fit into the context. Raises :class:`~dcnr.errors.UsageError`."""
     given = fields.get("messages")
     if not isinstance(given, list) or not given:

@@ -31,7 +31,7 @@ class Prompt:
     """Whether the completion continues the last message instead of beginning a new one."""
 
 
-class LanguageModel(Protocol):
+class TextModel(Protocol):
     """A language model with its current weights."""
 
     @property
@@ -116,11 +116,11 @@ class NetworkState(LiveState, Protocol):
     async def samples(self, dataset: str) -> Mapping[str, Any]: ...
 
 
-class ModelRegistry(Protocol):
+class TextModels(Protocol):
     async def models(self) -> Sequence[Listed]:
         """Lists all model names. Prefixes of ids work too, but are not listed."""
         ...
 
-    async def model(self, name: str) -> LanguageModel:
+    async def model(self, name: str) -> TextModel:
         """Resolves a model name. Raises :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
         ...

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from dcnr.gateway.ports import LanguageModel
+from dcnr.gateway.ports import TextModel
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
 
@@ -80,7 +80,7 @@ class TextChunk:
         )
 
 
-async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
+async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Requests one completion, and detokenizes it while it arrives."""
     if params.max_tokens == 0 and not params.prompt_logprobs:
         yield TextChunk(finish=LENGTH)

@@ -13,7 +13,7 @@ from starlette.routing import Route
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.messages import read_conversation
-from dcnr.gateway.ports import LanguageModel, Tokenizer
+from dcnr.gateway.ports import TextModel, Tokenizer
 from dcnr.session.release import CURRENT
 
 _LEAST_LOGPROB = -9999.0
@@ -34,7 +34,7 @@ def finite(logprob: float) -> float:
     return logprob if logprob > _LEAST_LOGPROB else _LEAST_LOGPROB
 
 
-def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: LanguageModel) -> tuple[int, ...]:
+def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: TextModel) -> tuple[int, ...]:
     """Validates a list of token ids. Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for an unknown id."""
     if not all(type(token) is int for token in given):
         raise fields.wrong(name, "tokens as integers")

@@ -97,7 +97,7 @@ class UncachedGenerator:
 
 @dataclass(frozen=True, kw_only=True)
 class TextModel:
-    """One version of a language model. Implements :class:`~dcnr.gateway.ports.LanguageModel`, which describes the members."""
+    """One version of a language model. Implements :class:`~dcnr.gateway.ports.TextModel`, which describes the members."""
 
     templates: ChatTemplates
     generator: CachedGenerator | UncachedGenerator
@@ -158,7 +158,7 @@ class TextModel:
 
 
 class TextModels:
-    """The language models of one network. Implements :class:`~dcnr.gateway.ports.ModelRegistry`. Use it as an asynchronous context manager."""
+    """The language models of one network. Implements :class:`~dcnr.gateway.ports.TextModels`. Use it as an asynchronous context manager."""
 
     def __init__(
         self,

@@ -300,10 +300,7 @@ class DataClient:
         size: int | None = None
         url = ""
         at = 0
-        async with (
-            _deadline(address, left_s) as deadline,
-            aclosing(self._read(address, request)) as chunks,
-        ):
+        async with _deadline(address, left_s) as deadline, aclosing(self._read(address, request)) as chunks:
             async for chunk in chunks:
                 if size is None:
                     size, at = chunk.size, chunk.start

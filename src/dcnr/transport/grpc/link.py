@@ -290,10 +290,7 @@ class Link:
             if self._keepalive_due:
                 self._keepalive_due = False
                 alive = link_pb2.Alive(
-                    read_bytes=self._read_bytes,
-                    unwanted=self._unwanted,
-                    question=self._ping,
-                    answer=self._ping_echo,
+                    read_bytes=self._read_bytes, unwanted=self._unwanted, question=self._ping, answer=self._ping_echo
                 )
                 self._ping = self._ping_echo = 0
                 await self._put(link_pb2.Frame(alive=alive).SerializeToString())
@@ -541,9 +538,7 @@ class Link:
             raise WireError(f"a tensor's bytes have hash {partial.hasher.hexdigest()}, expected {ref.digest}")
         handle = self._table.put(partial.tensor)
         self._events.received(
-            self.remote.peer,
-            self.remote.incarnation,
-            replace(partial.frame, tensor=replace(ref, handle=handle)),
+            self.remote.peer, self.remote.incarnation, replace(partial.frame, tensor=replace(ref, handle=handle))
         )
 
     # --- both ----------------------------------------------------------------------------------------------
