@@ -282,7 +282,7 @@ class Limits:
     record_renewal_s: float = 1200.0
     """How often a peer signs its record anew. An orchestrator of 10,000 peers thus receives 8 records per second."""
     record_lifetime_s: float = 3600.0
-    """Age after which a peer record is not passed on any more: its peer has missed two renewals."""
+    """Age after which gossip drops a peer's record, unless the charter names it as an orchestrator: the peer has missed two renewals."""
     neighbours_least: int = 4
     """Number of other PNodes to which a PNode keeps links, so that they notice its failure, and it finds the community when all
     orchestrators have gone. A network in which everybody has four random neighbors is practically never partitioned."""

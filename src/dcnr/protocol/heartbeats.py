@@ -125,7 +125,8 @@ class Heartbeat(Message):
     paused: bool = False
     """Whether the volunteer has paused the PNode, which implies ``leaving``."""
     continuation: tuple[Signed, ...] = ()
-    """An orchestrator's statement that a mirror has replaced its store. The PNode passes it on: on new links, changes, and periodically."""
+    """Signed notice that a mirror has replaced the store, which the PNode relays to its orchestrators: on new links, changes, and
+    periodically."""
     restart: tuple[WorkerRestart, ...] = ()
     """The newest restart of a worker process, repeated for a while."""
     inventory: tuple[Inventory, ...] = ()

@@ -55,7 +55,7 @@ def _folded(name: str) -> str:
 
 
 def reading(network: Network, columns: Pairs) -> Network:
-    """Returns the model with its inputs and costs reading the given columns. Its id stays."""
+    """Returns the model with its inputs and loss targets bound to the given dataset columns. The model's id stays."""
     return replace(network, definition=applied(network.definition, columns)) if columns else network
 
 

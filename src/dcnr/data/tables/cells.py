@@ -134,7 +134,7 @@ class Cells:
         """Raises :class:`UnclearNumber` if the points or commas may be thousands separators, and no large number lacks one."""
         if self.may_have_thousands and not self._has_large:
             raise UnclearNumber(
-                f"{self._place(cell := self._first['thousands'])}: found {cell[1]!r}, which may be a whole number with a "
+                f"{self._place(cell := self._first['thousands'])}: found {cell[1]!r}, which may be an integer with a "
                 f"separator of thousands: write it without one; if the {'comma' if self._decimal == ',' else 'point'} is a "
                 f"decimal mark, say so by `dcnr data add --dtype {quote(f'{self._column}=float32')}`"
             )

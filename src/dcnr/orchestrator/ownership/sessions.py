@@ -322,7 +322,7 @@ class Sessions:
             owner.placing.place_if_waiting()
 
     def find(self, name: str) -> Owner:
-        """Finds a session by id, name or unique id prefix. Raises :class:`UnknownName`, or :class:`UsageError` for an ambiguous name."""
+        """Finds a session by id, name or unique id prefix. Raises :class:`UsageError` if several have the name, else :class:`UnknownName`."""
         if SessionId(name) in self.owners:
             return self.owners[SessionId(name)]
         named = [owner for owner in self.owners.values() if name and owner.record.name == name]

@@ -104,7 +104,7 @@ class Strategy(ABC):
 
     @abstractmethod
     def improve_placement(self) -> None:
-        """Start a move if a better placement is worth its pause."""
+        """Start a move if it is worth its pause: a pipeline to a faster placement, a data-parallel session to one with a second updater."""
 
     def repeat_to(self, host: PeerId) -> None:
         """Resend to a host of the running session the step commands that its previous link may have lost."""

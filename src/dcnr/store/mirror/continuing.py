@@ -105,7 +105,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
 
 
 async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base, ...]:
-    """Copy a session's intact checkpoints to its new id after a store failover, and return them: live ones, and dropped ones as spares."""
+    """Copy a session's intact checkpoints to its new id after a store failover, and return them. Dropped ones fill up if too few are live."""
     commits: list[Base] = []
     for commit in reversed(log.valid):
         keep = commit in log.state.commits or len(commits) < CHECKPOINTS_KEPT
