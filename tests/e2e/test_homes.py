@@ -10,8 +10,8 @@ import pytest
 import dcnr
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e.following import Following
-from tests.e2e.test_answers import MODEL, tokens
 from tests.e2e.test_contributors import train
+from tests.e2e.test_inference import MODEL, tokens
 from tests.e2e.test_releases import Half
 from tests.waiting import until
 

@@ -14,7 +14,7 @@ from dcnr.model.builder import Graph
 from dcnr.protocol import messages as m
 from dcnr.session.log import Base, Entry
 from dcnr.session.recipe import Recipe
-from tests.orchestrator.test_marks import (
+from tests.orchestrator.test_peer_snapshots import (
     ENDLESS,
     OFTEN,
     a_stage,

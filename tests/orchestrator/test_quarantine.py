@@ -17,8 +17,8 @@ from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
 from dcnr.trust.ledger import SettledWork
 from tests.orchestrator.test_charter import Community
-from tests.orchestrator.test_marks import owner_at
 from tests.orchestrator.test_orchestrator import asked
+from tests.orchestrator.test_peer_snapshots import owner_at
 from tests.scenarios.stage import halves
 
 

@@ -20,7 +20,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ANSWER, ResponseReceipt
-from tests.e2e.test_answers import MODEL, PROMPT
+from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 
 REPORTS = 100
