@@ -230,7 +230,7 @@ async def test_questions_that_are_lost_together_count_as_one_failure() -> None:
             if len(self.questions) < 9:
                 self.questions.append((addresses[0], question))
                 await all_asked.wait()
-                raise Unavailable("this PNode does not answer questions to this model")
+                raise Unavailable("this PNode does not serve this model")
             async for piece in super().answer(addresses, question):
                 yield piece
 

@@ -129,7 +129,7 @@ def test_a_module_that_never_existed_is_not_found() -> None:
 
 @pytest.mark.parametrize("module", STARTED)
 def test_a_released_process_can_still_start_its_children(module) -> None:
-    """It may have been running since before an upgrade."""
+    """A process that has been running since before an upgrade starts its children by these module names."""
     spec = importlib.util.find_spec(module)
     assert "__main__" in spec.loader.get_code(module).co_consts
 

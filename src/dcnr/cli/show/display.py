@@ -44,10 +44,10 @@ class EventLines:
         return printable(self._names.in_text(line))
 
 
-class SessionView:
+class SessionDisplay:
     """Base class of the renderers of a session's events: JSON lines, plain lines or a progress bar."""
 
-    def __enter__(self) -> SessionView:
+    def __enter__(self) -> SessionDisplay:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -57,7 +57,7 @@ class SessionView:
         raise NotImplementedError
 
 
-class JsonView(SessionView):
+class JsonView(SessionDisplay):
     """Prints every event as one JSON line."""
 
     def show(self, event: SessionEvent) -> None:
@@ -67,7 +67,7 @@ class JsonView(SessionView):
             print_json({"event": event.kind, **event.data()})
 
 
-class PlainView(SessionView):
+class PlainView(SessionDisplay):
     """Prints plain lines, about twenty for the steps of a session."""
 
     def __init__(self, steps: int, lines: EventLines, done: int) -> None:
@@ -83,7 +83,7 @@ class PlainView(SessionView):
             say(line)
 
 
-class BarView(SessionView):
+class BarView(SessionDisplay):
     """Shows a progress bar with figures, and event lines above it."""
 
     def __init__(self, steps: int, lines: EventLines, done: int) -> None:
@@ -121,7 +121,7 @@ class BarView(SessionView):
             self._progress.console.print(line, markup=False)
 
 
-def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> SessionView:
+def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> SessionDisplay:
     """Returns the renderer of a session's events: JSON lines if asked for, a progress bar on a terminal, else plain lines."""
     if json:
         return JsonView()

@@ -132,7 +132,7 @@ class ServingProcesses:
         if process.machine is None:
             raise Unreachable("its port refuses connections")
         if replica is None or not replica.ready or replica.stopping or not replica.tokens:
-            raise Unavailable("this PNode does not answer questions to this model, or not yet")
+            raise Unavailable("this PNode does not serve this model, or not yet")
         if request.token not in replica.tokens:
             raise Refused("the permission to ask this PNode is wrong or too old")
         text, runs = list(request.prompt), False
