@@ -6,6 +6,9 @@ data added twice is one dataset, and datasets may share shards.
 Two kinds. ``columns``: named arrays, stored as they are, row after row. ``text``: one stored column ``tokens``, a
 stream; row i of a session with rows of ``context`` tokens is ``stream[i*context : i*context + context + 1]``, which
 gives ``tokens`` (all but the last) and ``targets`` (all but the first).
+
+A chat dataset is of the kind ``columns``, with a tokenizer and :class:`ChatCounts`. Each row is one example: ``tokens`` and ``targets``,
+int64, both padded with ``IGNORED_TARGET`` to the length of the longest example. Only the targets of answers are not ignored.
 """
 
 from __future__ import annotations
@@ -139,9 +142,36 @@ class TokenizerRef:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ChatCounts:
+    """What a chat dataset was made of, and with which chat template."""
+
+    template: str
+    """The :func:`template_sha256` of the chat template."""
+    conversations: int
+    """Conversations that were read, including those that were left out."""
+    tokens: int
+    """Input tokens of the training split, without padding."""
+    answer_tokens: int
+    """Targets of the training split that count in the loss."""
+    too_long: int = 0
+    """Examples that were left out because they exceed the length limit."""
+    unanswered: int = 0
+    """Conversations that were left out because they have no answer."""
+
+
+def template_sha256(chat_template: str) -> str:
+    return hashlib.sha256(chat_template.encode(errors="surrogatepass")).hexdigest()
+
+
+def token_columns(length: int) -> tuple[Column, ...]:
+    """Returns the columns of next-token prediction with rows of ``length`` tokens."""
+    return tuple(Column(name=name, dtype="int64", shape=(length,)) for name in ("tokens", "targets"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
-    """The description of a dataset, whose sha256 is its id. ``tokenizer``, ``text_sha256``, ``source_bytes`` and ``replaced`` belong to the
-    kind ``text``; ``ignored`` and ``classes`` (sorted by column) to ``columns``."""
+    """The description of a dataset, whose sha256 is its id. ``text_sha256``, ``source_bytes`` and ``replaced`` belong to the kind ``text``;
+    ``ignored``, ``classes`` (sorted by column) and ``chat`` to ``columns``. Text and chats have a ``tokenizer``."""
 
     name: str
     kind: str
@@ -158,6 +188,8 @@ class Manifest:
     classes: tuple[Classes, ...] = ()
     origin: Origin | None = None
     """The remote files of a table that is read in place; ``None`` = its rows are in the store."""
+    chat: ChatCounts | None = None
+    """``None`` = the rows are no chat examples."""
 
     def __post_init__(self) -> None:
         problem = _problem(self)
@@ -167,6 +199,11 @@ class Manifest:
     @property
     def id(self) -> DatasetId:
         return DatasetId(hashlib.sha256(self.to_bytes()).hexdigest())
+
+    @property
+    def chat_length(self) -> int:
+        """The row length of a chat dataset, which is that of its longest example; 0 for other datasets."""
+        return 0 if self.chat is None else self.stored[0].shape[0]
 
     def split(self, name: str) -> Split:
         """Returns the split ``train`` or ``validation``. Raises :class:`InvalidData` for another name."""
@@ -211,9 +248,7 @@ class Manifest:
     def columns_for(self, context: int) -> tuple[Column, ...]:
         """Returns the columns as a model reads them: for text, ``tokens`` and ``targets`` of length ``context``."""
         self._check_context(context)
-        if self.kind == "text":
-            return tuple(Column(name=name, dtype="int64", shape=(context,)) for name in ("tokens", "targets"))
-        return self.stored
+        return token_columns(context) if self.kind == "text" else self.stored
 
     def valid_targets_per_row(self, context: int) -> int:
         """Returns the targets per example that count in the loss. Text: one per position. Columns: 0 = all elements, -1 = see ``ignored``."""
@@ -262,6 +297,9 @@ class Manifest:
         }
         if self.tokenizer is not None:
             document["tokenizer"] = asdict(self.tokenizer)
+        if self.chat is not None:
+            document["chat"] = asdict(self.chat)
+        if self.kind == "text":
             document["text_sha256"] = self.text_sha256
             document["source_bytes"] = self.source_bytes
             if self.replaced:
@@ -313,6 +351,7 @@ class Manifest:
                     Classes(column=name, labels=tuple(labels)) for name, labels in document.get("classes", {}).items()
                 ),
                 origin=Origin.from_json(document["origin"]) if "origin" in document else None,
+                chat=ChatCounts(**document["chat"]) if "chat" in document else None,
             )
             # One comparison refuses unknown keys, other forms of numbers, and another order.
             if manifest.to_bytes() != data:
@@ -338,11 +377,16 @@ def _problem(manifest: Manifest) -> str | None:
         return f"the name must have 1 to {NAME_CHARACTERS} characters, found {manifest.name!r}"
     if not manifest.name.isprintable():
         return f"the name {manifest.name!r} has unprintable characters"
+    if manifest.tokenizer is not None:
+        if not isinstance(manifest.tokenizer.kind, str) or not is_sha256(manifest.tokenizer.sha256):
+            return "the tokenizer has no sha256 or no kind"
+        if not _is_integer(manifest.tokenizer.vocab, 1):
+            return f"invalid size of the vocabulary: {manifest.tokenizer.vocab!r}"
+    if manifest.chat is not None and (problem := _chat_problem(manifest, manifest.chat)):
+        return problem
     if manifest.kind == "text":
         if manifest.tokenizer is None:
             return "text without a tokenizer"
-        if not isinstance(manifest.tokenizer.kind, str) or not is_sha256(manifest.tokenizer.sha256):
-            return "the tokenizer has no sha256 or no kind"
         if not is_sha256(manifest.text_sha256) or not all(
             _is_integer(count, 0) for count in (manifest.source_bytes, manifest.replaced)
         ):
@@ -352,10 +396,9 @@ def _problem(manifest: Manifest) -> str | None:
         dtypes: tuple[str, ...] = TEXT_DTYPES
         if manifest.ignored or manifest.classes or manifest.origin is not None:
             return "ignored positions, classes and an origin belong to columns only"
-        if not _is_integer(manifest.tokenizer.vocab, 1):
-            return f"invalid size of the vocabulary: {manifest.tokenizer.vocab!r}"
     elif manifest.kind == "columns":
-        if manifest.tokenizer is not None or manifest.text_sha256 or manifest.source_bytes or manifest.replaced:
+        tokenized = manifest.tokenizer is not None and manifest.chat is None
+        if tokenized or manifest.text_sha256 or manifest.source_bytes or manifest.replaced:
             return "a tokenizer, text_sha256, source_bytes and replaced belong to text only"
         dtypes = COLUMN_DTYPES
     else:
@@ -395,6 +438,18 @@ def _problem(manifest: Manifest) -> str | None:
         or (manifest.origin and origin_problem(manifest.origin, manifest.train.count, manifest.validation.count))
         or None
     )
+
+
+def _chat_problem(manifest: Manifest, chat: ChatCounts) -> str | None:
+    shape = manifest.stored[0].shape if manifest.stored else ()
+    if len(shape) != 1 or manifest.stored != token_columns(shape[0]):
+        return "chats store exactly two columns, 'tokens' and 'targets', int64 and of one length"
+    if manifest.tokenizer is None or manifest.classes or manifest.origin is not None:
+        return "chats have a tokenizer, and neither classes nor an origin"
+    counts = (chat.conversations, chat.tokens, chat.answer_tokens, chat.too_long, chat.unanswered)
+    if not is_sha256(chat.template) or not all(_is_integer(count, 0) for count in counts):
+        return "the template or a count of the chats is malformed"
+    return None
 
 
 def _split_problem(name: str, split: Split, columns: tuple[Column, ...]) -> str | None:
