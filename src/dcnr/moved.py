@@ -13,8 +13,9 @@ from types import CodeType, ModuleType
 from typing import Any
 
 MOVED = {
-    "dcnr.adapters.chat": "dcnr.gateway.chat",
+    "dcnr.adapters.chat": "dcnr.inference.chat",
     "dcnr.adapters.torch": "dcnr.compute",
+    "dcnr.gateway.chat": "dcnr.inference.chat",
     "dcnr.network": "dcnr.model",
     "dcnr.wiring": "dcnr.roles.client",
 }

@@ -17,9 +17,9 @@ from dcnr.config import Limits
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.errors import UnknownName
 from dcnr.gateway.application import application
-from dcnr.gateway.chat.templates import PLAIN_STOPS
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.ports import Listed, Prompt
+from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
 from dcnr.roles.web import server_of
 

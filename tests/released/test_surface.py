@@ -41,6 +41,7 @@ STARTED = (
     "dcnr.cli.processes.evidence_child",
     "dcnr.cli.processes.fork_server",
     "dcnr.cli.processes.verify_child",
+    "dcnr.gateway.chat.rendering",
     "dcnr.roles.contributing",
     "dcnr.roles.serving",
 )

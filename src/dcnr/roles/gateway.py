@@ -59,7 +59,7 @@ async def _serve(
 ) -> None:
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application
-    from dcnr.gateway.chat.templates import ChatTemplates
+    from dcnr.inference.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 

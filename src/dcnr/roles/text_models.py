@@ -8,23 +8,23 @@ import secrets
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model
+from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
-from dcnr.gateway.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.gateway.ports import Listed, Prompt
+from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.inference.outputs import TokenChunk
-from dcnr.inference.special_tokens import end_tokens, import_advice, named_tokens
+from dcnr.inference.special_tokens import import_advice
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.record import Record
-from dcnr.session.release import CURRENT, Release, ReleaseInfo
+from dcnr.session.release import CURRENT, ReleaseInfo
 
 logger = logging.getLogger(__name__)
 
@@ -96,25 +96,12 @@ class UncachedGenerator:
 
 
 @dataclass(frozen=True, kw_only=True)
-class TextModel:
+class TextModel(ChatFormat):
     """One version of a language model. Implements :class:`~dcnr.gateway.ports.TextModel`, which describes the members."""
 
     templates: ChatTemplates
     generator: CachedGenerator | UncachedGenerator
     context: int
-    tokenizer: Tokenizer
-    release: Release | None
-    """The release that is served, or from which the served session started; it has the chat template and generation defaults."""
-
-    @property
-    def named(self) -> Mapping[str, str]:
-        begins = [*self.tokenizer.prefix, self.generation.get("bos_token_id")]
-        ids = {"bos_token_id": begins[0], "eos_token_id": list(self.ends)}
-        return named_tokens({**self.generation, **ids}, self.tokenizer.added, self.chat_template)
-
-    @cached_property
-    def ends(self) -> tuple[int, ...]:
-        return end_tokens(self.generation, self.tokenizer.added, self.tokenizer.separator)
 
     @property
     def begin(self) -> int | None:
@@ -127,31 +114,11 @@ class TextModel:
         """A warning for the user if this release's chat prompts may be wrong and importing it again would correct them; else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
-    @property
-    def generation(self) -> Mapping[str, Any]:
-        return {} if self.release is None else self.release.generation
-
-    @property
-    def chat_template(self) -> str:
-        return "" if self.release is None else self.release.chat_template
-
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        messages, variables = await asyncio.to_thread(self._escaped, [messages, variables])
+        messages, variables = await asyncio.to_thread(self.escaped, [messages, variables])
         text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
-        # A template writes the BOS token itself.
-        tokens = await self.tokenizer.tokenize(text, begins=not self.chat_template)
+        tokens = await self.tokenizer.tokenize(text, begins=self.adds_prefix)
         return Prompt(tokens=tokens, stop=() if self.chat_template else PLAIN_STOPS)
-
-    def _escaped(self, value: Any) -> Any:
-        """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message."""
-        match value:
-            case str():
-                return self.tokenizer.escape(value)
-            case Mapping():
-                return {self._escaped(key): self._escaped(inner) for key, inner in value.items()}
-            case list() | tuple():
-                return [self._escaped(inner) for inner in value]
-        return value
 
     def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         return self.generator.stream(prompt, **settings)

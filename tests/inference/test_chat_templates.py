@@ -6,7 +6,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
-from dcnr.gateway.chat.templates import ChatTemplates
+from dcnr.inference.chat.templates import ChatTemplates
 
 CHAT = [{"role": "system", "content": "Be <brief>."}, {"role": "user", "content": "Hi"}]
 MARKED = """\

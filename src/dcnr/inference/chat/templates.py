@@ -82,7 +82,7 @@ class ChatTemplates:
         limits = self._limits
         arguments = (limits.template_cpu_s, limits.template_memory_bytes, limits.template_characters)
         return await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "dcnr.gateway.chat.rendering", *map(str, arguments)),
+            *(sys.executable, "-P", "-m", "dcnr.inference.chat.rendering", *map(str, arguments)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             process_group=0,  # Ctrl-C is for this process.

@@ -1,0 +1,56 @@
+"""How a model reads conversations: its tokenizer, chat template and special tokens. Serving and training share it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from dcnr.data.text.tokenizer import Tokenizer
+from dcnr.inference.special_tokens import end_tokens, named_tokens
+from dcnr.session.release import Release
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChatFormat:
+    """A model's conventions for conversations. A prompt is made by rendering :attr:`chat_template` with the :meth:`escaped` messages and the
+    :attr:`named` tokens, and tokenizing the text as a prompt."""
+
+    tokenizer: Tokenizer
+    release: Release | None
+    """The release itself, or the one from which a session started; it has the chat template and generation defaults."""
+
+    @property
+    def named(self) -> Mapping[str, str]:
+        begins = [*self.tokenizer.prefix, self.generation.get("bos_token_id")]
+        ids = {"bos_token_id": begins[0], "eos_token_id": list(self.ends)}
+        return named_tokens({**self.generation, **ids}, self.tokenizer.added, self.chat_template)
+
+    @cached_property
+    def ends(self) -> tuple[int, ...]:
+        return end_tokens(self.generation, self.tokenizer.added, self.tokenizer.separator)
+
+    @property
+    def generation(self) -> Mapping[str, Any]:
+        return {} if self.release is None else self.release.generation
+
+    @property
+    def chat_template(self) -> str:
+        return "" if self.release is None else self.release.chat_template
+
+    @property
+    def adds_prefix(self) -> bool:
+        """Whether the tokenizer adds its prefix, such as BOS, to a rendered conversation. A model's own template writes it itself."""
+        return not self.chat_template
+
+    def escaped(self, value: Any) -> Any:
+        """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message."""
+        match value:
+            case str():
+                return self.tokenizer.escape(value)
+            case Mapping():
+                return {self.escaped(key): self.escaped(inner) for key, inner in value.items()}
+            case list() | tuple():
+                return [self.escaped(inner) for inner in value]
+        return value
