@@ -284,6 +284,9 @@ class ObjectTransfer(Effect):
     token: str
     address: str = ""
     """Comma-separated addresses of a PNode, which is tried once; '' = ``peer`` is an orchestrator, which is retried until the deadline."""
+    cached: bool = False
+    """For a download of a release's weights: they go into the PNode's weight cache, which outlives the session, and may come from other
+    PNodes instead of ``peer``. They stay there while this PNode works for the session, and are read like its other objects."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

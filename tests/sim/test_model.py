@@ -37,7 +37,7 @@ class Step:
             self.sums.append(names(self.run(t.WriteSum(step=1, slices=slices))))
 
     def open(self, step=0, **options):
-        run = ModelExecutor(self.table, [self.oracle], self.home, {}).execute
+        run = ModelExecutor(self.table, [self.oracle], self.home, {}, {}).execute
         record = replace(RECORD, recipe=RECIPE).to_bytes().decode()
         return run, run(t.Open(session="a", definition="", record=record, step=step, **options))
 

@@ -7,7 +7,9 @@ import concurrent.futures
 import hashlib
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, DCNRError, NotFound
@@ -107,22 +109,23 @@ class Transfers:
         data = await asyncio.to_thread(self._read_local, effect.session, effect.sha256)
         local = data is not None
         if data is None:
-            data = await self._remote.get_object(
-                effect.peer, effect.session, effect.sha256, effect.token, effect.address
-            )
+            data = await self._get(effect)
+            if effect.cached:
+                with suppress(OSError):  # The caller only needs the bytes, and the next scan reports a full disk.
+                    await self._loop.run_in_executor(self._thread, self._home.keep_weights, effect.sha256, data)
         return Downloaded(id=effect.id, handle=self._table.put(data), local=local)
 
     async def _obtain(self, effect: Obtain) -> Event:
+        home, session = self._home, effect.session
+        find = home.weights if effect.cached else partial(self._read_local, session)
+        keep = home.keep_weights if effect.cached else partial(home.keep_snapshot, session)
         # In the thread that also deletes objects, so that one that is found here stays.
-        local = await self._loop.run_in_executor(self._thread, self._read_local, effect.session, effect.sha256)
-        if local is None:
-            data = await self._remote.get_object(
-                effect.peer, effect.session, effect.sha256, effect.token, effect.address
-            )
-            await self._loop.run_in_executor(
-                self._thread, self._home.keep_snapshot, effect.session, effect.sha256, data
-            )
+        if await self._loop.run_in_executor(self._thread, find, effect.sha256) is None:
+            await self._loop.run_in_executor(self._thread, keep, effect.sha256, await self._get(effect))
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+
+    async def _get(self, effect: Download | Obtain) -> bytes:
+        return await self._remote.get_object(effect.peer, effect.session, effect.sha256, effect.token, effect.address)
 
     def _read_local(self, session: SessionId, sha256: Sha256) -> bytes | None:
         data = self._home.snapshot(session, sha256)

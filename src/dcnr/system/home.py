@@ -155,13 +155,13 @@ class HomeFolder:
         _write(_object(self._folder(session), sha256), data)
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        return self._read(self._folder(session), sha256)
+        return self._read(self._folder(session), sha256) or self._read(self.path / "serving", sha256)
 
     def open_snapshot(self, session: SessionId, sha256: Sha256) -> SnapshotFile | None:
-        try:
-            return SnapshotFile(_object(self._folder(session), sha256))
-        except FileNotFoundError:
-            return None
+        for folder in (self._folder(session), self.path / "serving"):
+            with suppress(FileNotFoundError):
+                return SnapshotFile(_object(folder, sha256))
+        return None
 
     def discard_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None:
         _discard(self._folder(session), keep)
@@ -299,8 +299,9 @@ class HomeObjects:
         self._home = home
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
-        for kind in ("snapshots", "guarded"):
-            if (data := HomeFolder._read(self._home / kind / _safe_name(session), sha256)) is not None:
+        home, name = self._home, _safe_name(session)
+        for folder in (home / "snapshots" / name, home / "guarded" / name, home / "serving"):
+            if (data := HomeFolder._read(folder, sha256)) is not None:
                 return data
         raise ComputeError(f"object {sha256[:12]} is not in the home")
 

@@ -51,6 +51,7 @@ class ModelExecutor:
         oracles: Sequence[Oracle],
         snapshots: Home,
         guarded: Home,
+        cache: Mapping[Sha256, bytes],
         not_finite: tuple[VNodeId, int] | None = None,
         *,
         all_honest: bool = True,
@@ -60,7 +61,7 @@ class ModelExecutor:
         self._all_honest, self._misbehave = all_honest, misbehave
         self._table = table
         self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
-        self._snapshots, self._guarded = snapshots, guarded
+        self._snapshots, self._guarded, self._cache = snapshots, guarded, cache
         self._not_finite = not_finite
         self.session = SessionId("")
         self._oracle: Oracle | None = None
@@ -148,7 +149,7 @@ class ModelExecutor:
         return weights
 
     def _read(self, session: SessionId, sha256: Sha256) -> Any:
-        data = self._snapshots.get((session, sha256)) or self._guarded.get((session, sha256))
+        data = self._snapshots.get((session, sha256)) or self._guarded.get((session, sha256)) or self._cache.get(sha256)
         if data is None:
             raise KernelError(f"{sha256[:12]} is not in the home")
         return json.loads(data)

@@ -52,7 +52,7 @@ class ServingProcess:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Process:
-    """A simulated PNode or orchestrator, across restarts. ``home``, ``snapshots``, ``guarded`` and ``boot`` survive a crash."""
+    """A simulated PNode or orchestrator, across restarts. Its files and ``boot`` survive a crash."""
 
     name: str
     role: str
@@ -66,6 +66,8 @@ class Process:
     snapshots: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     guarded: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     """The snapshot store: states that this PNode keeps as replica holder for others."""
+    weights: dict[Sha256, bytes] = field(default_factory=dict)
+    """The weight cache, the least recently used object first."""
     retained: dict[SessionId, dict[int, dict[Sha256, Any]]] = field(default_factory=dict)
     """Received tensors that are retained for audits, by session and step."""
     admitted: dict[SessionId, tuple[str, ...]] = field(default_factory=dict)

@@ -401,9 +401,8 @@ class DataService:
 
     def download(self, process: Process, effect: e.Download) -> None:
         id, world = effect.id, self._world
-        kept = process.snapshots.get((effect.session, effect.sha256)) or process.guarded.get(
-            (effect.session, effect.sha256)
-        )
+        key = effect.session, effect.sha256
+        kept = process.snapshots.get(key) or process.guarded.get(key) or process.weights.get(effect.sha256)
         if kept is not None:
             event = e.Downloaded(id=id, handle=process.table.put(kept, "local snapshot", len(kept)), local=True)
             world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, event), process)
@@ -412,6 +411,8 @@ class DataService:
         def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
                 return e.TransferFailed(id=id, reason=outcome)
+            if effect.cached:
+                process.weights[effect.sha256] = outcome
             return e.Downloaded(id=id, handle=process.table.put(outcome, "downloaded", len(outcome)), local=False)
 
         self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
@@ -422,10 +423,14 @@ class DataService:
         def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
                 return e.TransferFailed(id=effect.id, reason=outcome)
-            process.snapshots[key] = outcome
+            if effect.cached:
+                process.weights[effect.sha256] = outcome
+            else:
+                process.snapshots[key] = outcome
             return e.Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
-        if (kept := process.snapshots.get(key) or process.guarded.get(key)) is not None:
+        in_session = process.snapshots.get(key) or process.guarded.get(key)
+        if (kept := process.weights.get(effect.sha256) if effect.cached else in_session) is not None:
             world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, end(kept)), process)
         else:
             self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
@@ -465,7 +470,7 @@ class DataService:
         wrong = "the hash of its bytes is wrong"
 
         async def serve(service: Process) -> Any:
-            data = process.snapshots.get((session, sha256))
+            data = process.snapshots.get((session, sha256)) or process.weights.get(sha256)
             for retained in process.retained.get(session, {}).values():
                 if sha256 in retained:  # A tensor is a digest here.
                     data = str(retained[sha256]).encode()

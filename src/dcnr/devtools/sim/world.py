@@ -90,6 +90,7 @@ class World(Driver):
             self.oracles,
             process.snapshots,
             process.guarded,
+            process.weights,
             self._not_finite,
             all_honest=not self.has_liars,
             misbehave=process.misbehave,

@@ -59,6 +59,8 @@ class Assignment:
     numeric_class: str = ""
     order: RowOrder | None = None
     """The order in which the session reads its training examples, from which the next ones are prefetched."""
+    from_release: bool = False
+    """Whether the session began with the weights of a release."""
     flows: Flows = field(default_factory=Flows)
     """The host's flows, which are stopped when it is dropped."""
 

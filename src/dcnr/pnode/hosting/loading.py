@@ -53,6 +53,9 @@ class StateLoader:
             size_bytes=ref.size_bytes,
             token=ref.token,
             address=",".join(ref.holder[0].addresses) if ref.holder else "",
+            cached=host.from_release
+            and not ref.holder
+            and (not host.tickets.base_step or not host.network.uses(vnode)),
         )
         host.out.append(effect)
 

@@ -32,6 +32,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
 from dcnr.session.log import Entry, Kind
 from dcnr.session.record import Record
+from dcnr.session.release import release_in
 
 
 class Hosts(dict[SessionId, Host]):
@@ -189,6 +190,7 @@ class Hosts(dict[SessionId, Host]):
             sign=self._sign,
             numeric_class=self._capabilities.numeric_class,
             order=None if tickets.serving else record.order,
+            from_release=bool(release_in(record.init)),
             flows=Flows(beside=self._flows),
         )
         host.reserved_bytes = host.needed_bytes()
