@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from dcnr.errors import DCNRError as DCNRError
     from dcnr.model import templates as templates
     from dcnr.model.builder import Graph as Graph
+    from dcnr.model.lora import LoRA as LoRA
     from dcnr.roles import client as _wiring
     from dcnr.roles.client import connect as connect
     from dcnr.roles.client import load as load
@@ -57,6 +58,7 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "pretrained": ("dcnr.roles.pretrained", "pretrained"),
     "save_pretrained": ("dcnr.roles.pretrained", "save_pretrained"),
     "Graph": ("dcnr.model.builder", "Graph"),
+    "LoRA": ("dcnr.model.lora", "LoRA"),
     "templates": ("dcnr.model.templates", None),
     "oracle": ("dcnr.oracle", None),
     "errors": ("dcnr.errors", None),

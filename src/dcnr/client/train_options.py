@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING
 
 from dcnr.errors import UsageError
+from dcnr.model.lora import LoRA
 from dcnr.session.options import DATA, LENGTH, MODEL, option, options_of
 from dcnr.session.recipe import Optimizer, Recipe, RecipeOptions, Schedule
 
@@ -40,6 +41,7 @@ class TrainOptions(RecipeOptions):
     )
     optimizer: Optimizer | None = None
     schedule: Schedule | None = None
+    lora: LoRA | None = None
     init_from: str = option(
         "",
         MODEL,
@@ -69,6 +71,7 @@ class TrainOptions(RecipeOptions):
             steps=1 if steps is None else steps,
             optimizer=self.optimizer or Optimizer(),
             schedule=self.schedule or Schedule(),
+            lora=self.lora,
             **{one.name: getattr(self, one.name) for one in fields(RecipeOptions)},
         )
 

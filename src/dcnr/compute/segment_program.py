@@ -18,9 +18,14 @@ from torch import Tensor
 from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.library import LIBRARY, TorchLibrary
+from dcnr.compute.lora import AdaptedFunctional
+from dcnr.compute.padding import trained_positions, trimmed
 from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
+from dcnr.model.adapters import parts
+from dcnr.model.catalogue.lora import AdapterPart
+from dcnr.model.lora import lora_in
 from dcnr.model.network import Network, Segment, VNodeInfo
 from dcnr.model.node_type import Call, Kernel, compute_dtype
 from dcnr.model.types import CATALOGUE
@@ -65,6 +70,9 @@ class _NodeCall:
     """Index of this node among the segment's losses; ``None`` = it is not a loss."""
     measured: tuple[tuple[int, str], ...]
     """(output slot, metric name) for each activation that a metric of the model names."""
+    adapter: VNodeId | None
+    """The VNode that holds this layer's LoRA matrices, which are ``adapted``; ``None`` = it has no adapter."""
+    adapted: tuple[AdapterPart, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +109,8 @@ class SegmentProgram:
     def __init__(self, network: Network, segment: Segment) -> None:
         self._segment = segment
         self._definition = network.definition
+        self._trims = network.trims_padding
+        self._lora_scale = lora.scale if (lora := lora_in(network.rewrites)) else 0.0
         inside = frozenset(segment.vnodes)
         leaving = frozenset(segment.out_edges)
         entering = {edge: position for position, edge in enumerate(segment.in_edges)}
@@ -164,6 +174,8 @@ class SegmentProgram:
                         for metric in network.metrics.get(vnode, ())
                         if metric.type == "activation_rms"
                     ),
+                    adapter=network.adapters.get(vnode),
+                    adapted=parts(network, vnode),
                 )
             )
         self._calls = tuple(calls)
@@ -197,6 +209,9 @@ class SegmentProgram:
                     edge.target,
                 )
         taken = list(inputs)
+        if self._trims:
+            columns = slice(len(segment.in_edges), self._first_target)
+            taken[columns] = map(trimmed, taken[columns])
         edge_leaves: dict[int, Tensor] = {}
         if grad:
             for position, edge_index in enumerate(segment.in_edges):
@@ -212,11 +227,12 @@ class SegmentProgram:
             library = TorchLibrary(deferring)
         squares: list[tuple[str, float]] = []
         weight_memory: set[int] = set()
+        weights_of: dict[VNodeId, dict[str, Tensor]] = {}
         requested: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
         with torch.set_grad_enabled(grad):
             for call in self._calls:
                 vnode = call.info.node.id
-                weights: dict[str, Tensor] = {}
+                weights = weights_of[vnode] = {}
                 for leaf in call.leaves:
                     tensor = parameters[leaf.holder](leaf.name, leaf.dtype).detach()
                     weight_memory.add(memory_of(tensor))
@@ -228,9 +244,16 @@ class SegmentProgram:
                         # Autograd then casts each microbatch's gradient and sums in this dtype.
                         tensor.grad_dtype = leaf.wide
                     weights[leaf.name] = tensor
+                its_library = library
+                if call.adapter is not None:
+                    adapted = AdaptedFunctional(call.adapted, self._lora_scale, weights, weights_of[call.adapter])
+                    its_library = TorchLibrary(adapted)
+                given = [values.pop(index) if internal else taken[index] for internal, index in call.sources]
                 target, valid, gradient = None, 0, 0.0
                 if call.cost is not None:
                     target, valid = taken[self._first_target + call.cost], valid_targets[call.cost]
+                    if self._trims:
+                        given[0], target = trained_positions(given[0], target)
                     # If backward waited for others, each open microbatch would keep gradients as large as the weights.
                     if grad and not segment.grads_in:
                         gradient = self._weights[call.cost]
@@ -247,15 +270,7 @@ class SegmentProgram:
                     ranked=top_k > 0 and call.cost is not None,
                 )
                 try:
-                    outputs = call.kernel(
-                        library,
-                        tuple(
-                            _cast(values.pop(index) if internal else taken[index], call.dtype)
-                            for internal, index in call.sources
-                        ),
-                        weights,
-                        context,
-                    )
+                    outputs = call.kernel(its_library, tuple(_cast(x, call.dtype) for x in given), weights, context)
                 except KERNEL_ERRORS as error:
                     # The message alone may say little, such as only a missing key.
                     detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"

@@ -20,12 +20,13 @@ from dcnr.model.output_checks import check_ends
 from dcnr.model.types import NAMED_MOST, fewer
 
 
-def analyse(definition: Definition) -> Network:
+def analyse(definition: Definition, *, with_adapters: bool = False) -> Network:
     """Validate and annotate a definition. Raises :class:`~dcnr.errors.InvalidNetwork` with all problems, each with node id and position.
 
     The result has the canonical definition (primary type names, typed config without defaults, explicit inputs), whose hash is its id.
+    ``with_adapters`` allows the nodes that the LoRA rewrite has inserted.
     """
-    checks = Validator(definition)
+    checks = Validator(definition, with_adapters)
     order = checks.run()
     costs = check_ends(checks)
     whole = len(order) == len(checks.nodes) and None not in checks.settings

@@ -10,6 +10,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
+from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import UNSPECIFIED, Definition, InputSpec, Node, Position, texts
 from dcnr.model.node_type import (
     AXES_MOST,
@@ -36,8 +37,8 @@ MORE = "and more: fix these first"
 class Validator:
     """One validation pass over a model definition. It collects problems; later checks skip what earlier ones found broken."""
 
-    def __init__(self, definition: Definition) -> None:
-        self.given = definition
+    def __init__(self, definition: Definition, with_adapters: bool = False) -> None:
+        self.given, self._with_adapters = definition, with_adapters
         self.problems: list[str] = []
         self.precision = definition.precision if definition.precision in PRECISIONS else PRECISIONS[0]
         self.param_precision = definition.param_precision if definition.param_precision in PRECISIONS else ""
@@ -139,7 +140,7 @@ class Validator:
                 self.problem(node, f"found a second VNode of this id, expected one (the first is {where})")
             if not node.id:
                 self.problem(node, "found an empty id, expected one")
-            kind = find_type(node.type)
+            kind = ADAPTER if self._with_adapters and node.type == ADAPTER.name else find_type(node.type)
             if isinstance(kind, str):
                 self.problem(node, kind, node.places.get("type"))
                 self.kinds.append(None)

@@ -15,6 +15,7 @@ from functools import lru_cache
 from itertools import combinations
 from typing import Any, Final
 
+from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import ConfigValue, json_bytes
 from dcnr.model.network import Network
 from dcnr.model.node_type import Key, NodeType
@@ -60,9 +61,8 @@ def _capabilities(kind: NodeType) -> set[str]:
 def offered() -> tuple[str, ...]:
     """Returns the node types, with revisions, and the config keys that this process supports, as the strings that a PNode announces."""
     common = _key_capabilities("*", ((key.name, key.choices) for key in COMMON_KEYS))
-    return tuple(
-        sorted({*common, *(item for kind in CATALOGUE.values() for item in _capabilities(kind))} - _RELEASED_KEYS)
-    )
+    own = (item for kind in (*CATALOGUE.values(), ADAPTER) for item in _capabilities(kind))
+    return tuple(sorted({*common, *own} - _RELEASED_KEYS))
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:

@@ -112,6 +112,12 @@ class Network:
     """Names of the graph rewrites (:mod:`dcnr.model.rewrite`) that were applied; ``id`` is still that of the model as written."""
     heads: Mapping[VNodeId, tuple[VNodeId, ...]] = field(default_factory=dict, repr=False)
     """For each ``attention`` fused from separate heads, those heads in order. Its weights are theirs, concatenated by rows."""
+    adapters: Mapping[VNodeId, VNodeId] = field(default_factory=dict, repr=False)
+    """For each layer that LoRA adapts, the VNode that holds its adapter (:mod:`dcnr.model.adapters`)."""
+    frozen: frozenset[VNodeId] = field(default=frozenset(), repr=False)
+    """With LoRA, the VNodes whose weights stay those of the base release: all with parameters, except the adapters."""
+    trims_padding: bool = False
+    """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
 
     @property
     def results(self) -> tuple[OutputSpec, ...]:

@@ -8,19 +8,29 @@ session's record names those that it was trained with.
   ``--clip-scope vnode`` are no part of the file, and take the fused node as their unit.
 - ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
   since inference needs the logits.
+
+A recipe asks for three more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose names contain their settings:
+
+- ``context:N``: the inputs have N tokens (:mod:`dcnr.model.positions`).
+- ``lora:...``: the weights are frozen, and adapters are inserted (:mod:`dcnr.model.adapters`). Releases keep this one.
+- ``trim_padding``: a microbatch ends with its longest example.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
+from dcnr.model.adapters import with_adapters
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition, Edge, Node
+from dcnr.model.lora import is_lora, lora_in
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import ParameterSpec
+from dcnr.model.positions import trimming, with_context
 from dcnr.model.types import COMMON_KEYS
 
 TRAINING = ("attention_heads", "tied_head")
@@ -43,8 +53,14 @@ class _GraphEdit:
 
 
 def rewritten(network: Network, names: Collection[str]) -> Network:
-    """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``network`` if none matches."""
+    """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``network`` if none matches.
+
+    Raises :class:`InvalidNetwork` if the model cannot have the context or the adapters that they ask for.
+    """
     run = network
+    for name in names:
+        if (context := name.removeprefix("context:")) != name and context.isdecimal():
+            run = replace(with_context(run, int(context)), rewrites=(*run.rewrites, name))
     for name in TRAINING:
         if name not in names:
             continue
@@ -63,7 +79,25 @@ def rewritten(network: Network, names: Collection[str]) -> Network:
         if name == "attention_heads":
             heads |= {vnode: _stacked(run, vnode) for vnode, node in change.nodes.items() if node is not None}
         run = replace(analyse(definition), id=network.id, rewrites=(*run.rewrites, name), heads=heads)
+    try:
+        lora = lora_in(names)
+    except UsageError as error:
+        raise InvalidNetwork([str(error)]) from error
+    if lora is not None:
+        run = with_adapters(run, lora)
+    if "trim_padding" in names:
+        run = replace(trimming(run), rewrites=(*run.rewrites, "trim_padding"))
     return run
+
+
+def for_serving(rewrites: Iterable[str]) -> tuple[str, ...]:
+    """Returns those of a session's rewrites with which its model computes outputs instead of losses."""
+    return tuple(name for name in rewrites if name in SERVING or is_lora(name))
+
+
+def of_weights(rewrites: Iterable[str]) -> tuple[str, ...]:
+    """Returns those of a session's rewrites that a release of its weights keeps."""
+    return tuple(name for name in rewrites if name in TRAINING or is_lora(name))
 
 
 def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
@@ -91,7 +125,7 @@ def computed_in(written: Network, run: Network) -> dict[VNodeId, tuple[VNodeId, 
     """Maps each original node that was fused into another one to that node and the rewrite's name."""
     fused = {head: (stack, "attention_heads") for stack, heads in run.heads.items() for head in heads}
     for vnode, info in run.vnodes.items():
-        if (info.node.type, written.vnodes[vnode].node.type) == ("tied_lm_head_ce", "cost"):
+        if info.node.type == "tied_lm_head_ce" and written.vnodes[vnode].node.type == "cost":
             head = _source(written, written.vnodes[vnode])
             assert head is not None
             fused[head.node.id] = (vnode, "tied_head")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dcnr.model.catalogue import attention, dense, elementwise, images, joins, losses, norms, views
+from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import INTEGERS, ConfigValue
 from dcnr.model.node_type import (
     AXES_MOST,
@@ -96,7 +97,17 @@ BUILT_IN: Final[tuple[NodeType, ...]] = (
     *losses.TYPES,
 )
 
-_types: dict[str, NodeType] = {kind.name: kind for kind in BUILT_IN}
+
+class _Catalogue(dict[str, NodeType]):
+    """Node types by name. That of LoRA adapters can be looked up, but is not listed, because users cannot put it into a model."""
+
+    def __missing__(self, name: str) -> NodeType:
+        if name != ADAPTER.name:
+            raise KeyError(name)
+        return ADAPTER
+
+
+_types = _Catalogue((kind.name, kind) for kind in BUILT_IN)
 _by_any_name: dict[str, NodeType] = {name: kind for kind in BUILT_IN for name in (kind.name, *kind.aliases)}
 CATALOGUE: Final[Mapping[str, NodeType]] = _types
 """All node types by primary name, including those of installed packages after :func:`register`."""

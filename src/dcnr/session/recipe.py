@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import UsageError
+from dcnr.model.lora import LoRA
 from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
@@ -33,6 +34,8 @@ MIN_TOKENS = "min-tokens"
 """Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
 INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
+LORA = "lora"
+"""Name of the PNode feature of training and serving models with LoRA adapters."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
 
@@ -160,6 +163,15 @@ class RecipeOptions:
         "Microbatches per step (gradient accumulation), which keep all PNodes busy; must divide --batch-size.",
         min=1,
     )
+    context: int = option(
+        0,
+        LENGTH,
+        "Tokens per example of text; longer chat examples are left out. Default: as the model declares.",
+        before=0,
+        unset=True,
+        min=1,
+    )
+    """The length of the model's input rows in this session; 0 = as declared. It has no influence on serving."""
     clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = no clipping.")
     clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
     seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
@@ -222,15 +234,24 @@ class Recipe(RecipeOptions):
     pair, an input whose column is missing reads the first one (:mod:`dcnr.session.columns`)."""
     extensions: tuple[tuple[int, float], ...] = added((), before=())
     """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
+    lora: LoRA | None = added(None, before=None)
+    """The adapters that are trained while all other weights stay frozen; ``None`` = all weights are trained."""
+    trim_padding: bool = added(False, before=False)
+    """Whether a microbatch ends with its longest example, as with chat data. It changes bits, because sums get other lengths."""
 
     def __post_init__(self) -> None:
         _expect_made("optimizer", self.optimizer, Optimizer, tuple(OPTIMIZERS.values()))
         _expect_made("schedule", self.schedule, Schedule, (Cosine, Linear, WSD, Constant))
+        if self.lora is not None:
+            _expect_made("lora", self.lora, LoRA, (LoRA,))
+        if type(self.trim_padding) is not bool:
+            raise _wrong("trim_padding", f"must be true or false, found {_shown(self.trim_padding)}")
         counts = {
             "seed": (self.seed, None),
             "steps": (self.steps, 1),
             "batch_size": (self.batch_size, 1),
             "microbatches": (self.microbatches, 1),
+            "context": (self.context, 0),
             "delay": (self.delay, 0),
             "warmup": (self.schedule.warmup, 0),
             "checkpoint_every": (self.checkpoint_every, 0),
@@ -313,6 +334,16 @@ class Recipe(RecipeOptions):
         """Examples per microbatch."""
         return self.batch_size // self.microbatches
 
+    @property
+    def rewrites(self) -> tuple[str, ...]:
+        """The names of the graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for."""
+        asked = (
+            self.context and f"context:{self.context}",
+            self.lora and self.lora.rewrite,
+            self.trim_padding and "trim_padding",
+        )
+        return tuple(name for name in asked if name)
+
     def learning_rate(self, step: int) -> float:
         """Returns the learning rate of a step, counted from 1. It only depends on the step, so a resumed session has the same rates."""
         for last, rate in reversed(self.extensions):
@@ -393,6 +424,8 @@ class Recipe(RecipeOptions):
                 values["columns"] = tuple(sorted(values["columns"].items()))
             if "extensions" in values:
                 values["extensions"] = tuple((step, rate) for step, rate in values["extensions"])
+            if "lora" in values:
+                values["lora"] = LoRA(**values["lora"])
             return Recipe(
                 optimizer=Optimizer(**_before(Optimizer) | optimizer),
                 schedule=Schedule(**schedule),
@@ -418,6 +451,9 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "extensions": lambda recipe, _: recipe.extensions != (),
     "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
     "delay": lambda recipe, _: recipe.delay != 0,
+    LORA: lambda recipe, _: recipe.lora is not None,
+    "context": lambda recipe, _: recipe.context != 0,
+    "trim-padding": lambda recipe, _: recipe.trim_padding,
     INFERENCE: lambda recipe, _: False,
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,

@@ -12,7 +12,7 @@ from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
-from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.rewrite import rewritten
 from dcnr.session.columns import reading
 from dcnr.session.recipe import Recipe
 from dcnr.session.rows import RowOrder
@@ -93,9 +93,9 @@ class Record:
         """The session id: 32 hex digits of a sha256 of all fields but the time, so that creation is idempotent across orchestrators."""
         return SessionId(hashlib.sha256(replace(self, created_unix_s=0.0).to_bytes()).hexdigest()[:32])
 
-    def computed(self, network: Network, rewrites: Collection[str] = TRAINING) -> Network:
-        """Returns the model as this session computes it: with its columns, and after those of its rewrites that are in ``rewrites``."""
-        return reading(rewritten(network, [name for name in self.rewrites if name in rewrites]), self.recipe.columns)
+    def computed(self, network: Network, rewrites: Collection[str] | None = None) -> Network:
+        """Returns the model as this session computes it: with its columns, and after its rewrites, or only after ``rewrites``."""
+        return reading(rewritten(network, self.rewrites if rewrites is None else rewrites), self.recipe.columns)
 
     @property
     def order(self) -> RowOrder:

@@ -18,6 +18,7 @@ from dcnr.errors import (
 )
 from dcnr.ids import DatasetId
 from dcnr.model.compatibility import recorded, required
+from dcnr.model.lora import LoRA, is_lora, lora_in
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
@@ -74,8 +75,8 @@ class Creation:
         check_limit(effects, "parameters", network.parameter_count)
         check_limit(effects, "sessions", 1 + sessions.unfinished)
 
-        run = rewritten(network, TRAINING)
-        begins = await self._source(message.init_from, run) if message.init_from else None
+        run = rewritten(network, (*TRAINING, *recipe.rewrites))
+        begins = await self._source(message.init_from, network, recipe.lora) if message.init_from else None
         data = await effects.read(dataset.manifest_key(message.dataset))
         if data is None:
             raise UnknownName(f"unknown dataset {message.dataset}: add it first with `dcnr data add`")
@@ -113,6 +114,12 @@ class Creation:
         if recipe.mode != "exact":
             raise NotInThisVersion(f"mode {recipe.mode!r} is not supported in this version")
         recipe.check_delay()
+        if recipe.lora is not None and not message.init_from:
+            raise UsageError(
+                f"lora: adapters need trained weights, but {network.definition.name!r} is a model without any: name a release, such as "
+                "a model on the Hugging Face Hub",
+                argument="lora",
+            )
         check_name(message.name)
         if any(message.name == other.definition.name for other in self._sessions.networks.values()):
             raise UsageError(f"name: {message.name!r} is the name of a model, choose another one", argument="name")
@@ -126,17 +133,24 @@ class Creation:
             raise InvalidNetwork([f"model {network.definition.name!r} has no cost, which training needs"])
         return recipe
 
-    async def _source(self, name: str, network: Network) -> tuple[Learned, InitialCheckpoint]:
+    async def _source(self, name: str, network: Network, lora: LoRA | None) -> tuple[Learned, InitialCheckpoint]:
         """Resolves ``--init-from``: a checkpoint as ``SESSION[@STEP]``, or a release. Raises :class:`UsageError`, or
         :class:`InvalidNetwork` with every parameter that differs."""
         session, step = checkpoint_named(name)
+        network = rewritten(network, TRAINING)
         try:
             owner = self._sessions.find(session)
         except UnknownName:
             if step is not None or (release := self._releases.named(name)) is None:
                 raise
             written = await self._releases.network(release)
-            same_weights(network, rewritten(written, release.rewrites), "release")
+            if lora_in(release.rewrites) not in (None, lora):
+                raise UsageError(
+                    f"lora: release {release.name!r} is an adapter with {lora_in(release.rewrites)}, which further training must keep. "
+                    "To train it in another way, merge it (`dcnr model export-hf --merge`) and import the result",
+                    argument="lora",
+                ) from None
+            same_weights(network, rewritten(written, [one for one in release.rewrites if not is_lora(one)]), "release")
             learned = Learned(
                 name=release.name,
                 kind="release",
@@ -147,6 +161,12 @@ class Creation:
                 manifest=await self._effects.dataset(release.dataset),
             )
             return learned, release.source
+        if lora is not None or owner.record.recipe.lora is not None:
+            raise UsageError(
+                f"init_from: the frozen weights of LoRA belong to a release, not to a session: run `dcnr model promote {name} --name NAME`, "
+                "and train NAME",
+                argument="init_from",
+            )
         commits = {commit.step: commit for commit in owner.state.commits}
         if not commits:
             raise UsageError(f"session {owner.id} has no checkpoint yet, so there are no weights to start with")

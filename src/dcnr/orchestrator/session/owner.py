@@ -13,7 +13,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.model.network import Network
-from dcnr.model.rewrite import SERVING
+from dcnr.model.rewrite import for_serving
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.corrections import Corrections
@@ -62,7 +62,7 @@ class Owner(Session):
         superseded: Callable[[Owner], None],
     ) -> None:
         super().__init__(effects, id, record, network, state, targets, partial(evaluate, self))
-        self.served = record.computed(network, SERVING)
+        self.served = record.computed(network, for_serving(record.rewrites))
         """The model as rewritten for inference."""
         self._superseded = superseded
         self.placing = placing = Placing(self, planner)

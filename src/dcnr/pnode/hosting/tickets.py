@@ -14,7 +14,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
-from dcnr.model.rewrite import SERVING
+from dcnr.model.rewrite import for_serving
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
@@ -200,7 +200,7 @@ class Hosts(dict[SessionId, Host]):
         """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
         # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
-        rewrites = tuple(name for name in record.rewrites if name in SERVING or not outputs)
+        rewrites = for_serving(record.rewrites) if outputs else record.rewrites
         form = tickets.network, rewrites, record.recipe.columns
         if (known := self._networks.get(form)) is not None:
             return known

@@ -131,7 +131,7 @@ class StageScheduler:
         spec, shape = host.expected(frame.edge), frame.tensor.shape
         fits = (
             len(shape) == len(spec.shape) and all(0 < s <= w for s, w in zip(shape, spec.shape, strict=True))
-            if host.serving
+            if host.serving or host.network.trims_padding
             else shape == spec.shape
         )
         if not fits or frame.tensor.dtype != spec.dtype:

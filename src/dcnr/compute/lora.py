@@ -1,0 +1,67 @@
+"""The arithmetic of a linear layer with a frozen weight and LoRA adapters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from dcnr.model.catalogue.lora import AdapterPart
+
+
+class AdaptedFunctional:
+    """A substitute for ``torch.nn.functional`` in one call of a layer's kernel, whose ``linear`` adds the layer's adapters."""
+
+    def __init__(
+        self, parts: Sequence[AdapterPart], scale: float, layer: Mapping[str, Tensor], adapter: Mapping[str, Tensor]
+    ) -> None:
+        """``layer`` and ``adapter`` are the parameters of the two VNodes; the kernel must get the very tensors of ``layer``."""
+        self._parts, self._scale, self._layer, self._adapter = parts, scale, layer, adapter
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(functional, name)
+
+    def linear(self, x: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
+        parts = [part for part in self._parts if self._layer[part.matrix] is weight]
+        if not parts:
+            return functional.linear(x, weight, bias)
+        rows = [slice(part.first, part.first + part.rows) for part in parts]
+        matrices = [self._adapter[name] for part in parts for name in (part.a, part.b)]
+        made: Tensor = _AdaptedLinear.apply(x, weight, bias, self._scale, rows, *matrices)  # type: ignore[no-untyped-call]
+        return made
+
+
+class _AdaptedLinear(torch.autograd.Function):
+    """Computes ``linear(x, weight, bias)``, and adds ``scale * x @ a.T @ b`` to the outputs ``rows`` for each pair (a, b) of ``matrices``.
+
+    The adapters' products are accumulated in place, so they cost no further pass over the activations or their gradients.
+    """
+
+    @staticmethod
+    def forward(
+        ctx: Any, x: Tensor, weight: Tensor, bias: Tensor | None, scale: float, rows: list[slice], *matrices: Tensor
+    ) -> Tensor:
+        flat = x.reshape(-1, x.shape[-1])
+        result = functional.linear(flat, weight, bias)
+        hidden = [torch.mm(flat, a.t()).mul_(scale) for a in matrices[::2]]
+        for part, low, b in zip(rows, hidden, matrices[1::2], strict=True):
+            result[:, part].addmm_(low, b)
+        ctx.save_for_backward(flat, weight, *matrices)
+        ctx.hidden, ctx.rows, ctx.scale, ctx.shape = hidden, rows, scale, x.shape
+        return result.view(*x.shape[:-1], -1)
+
+    @staticmethod
+    def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor | None, ...]:
+        flat, weight, *matrices = ctx.saved_tensors
+        grad = grads[0].reshape(len(flat), -1)
+        of_x = torch.mm(grad, weight) if ctx.needs_input_grad[0] else None
+        of_matrices = []
+        for part, low, a, b in zip(ctx.rows, ctx.hidden, matrices[::2], matrices[1::2], strict=True):
+            of_low = torch.mm(grad[:, part], b.t()).mul_(ctx.scale)
+            of_matrices += [torch.mm(of_low.t(), flat), torch.mm(low.t(), grad[:, part])]
+            if of_x is not None:
+                of_x.addmm_(of_low, a)
+        return None if of_x is None else of_x.view(ctx.shape), None, None, None, None, *of_matrices

@@ -1,0 +1,108 @@
+"""The LoRA rewrite: freezes a model's weights, and inserts an adapter VNode before each target layer, in the same kernel group.
+
+An adapter only holds its matrices and passes its input on. :mod:`dcnr.compute.lora` adds their product to the layer's.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dcnr.errors import InvalidNetwork
+from dcnr.ids import VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.catalogue.lora import ADAPTER, AdapterPart, adapter_parts
+from dcnr.model.graph import ConfigValue, Edge, Node
+from dcnr.model.lora import LoRA
+from dcnr.model.network import Network, VNodeInfo, required_group
+
+_INHERITED = ("precision", "param_precision", "activation_precision")
+"""Config keys that an adapter takes from its layer."""
+
+
+def with_adapters(network: Network, lora: LoRA) -> Network:
+    """Returns the model with adapters, under the same id. Raises :class:`InvalidNetwork` if a target matches no layer."""
+    given = network.definition
+    nodes: list[Node] = []
+    edges, inputs = list(given.edges), list(given.inputs)
+    adapters: dict[VNodeId, VNodeId] = {}
+    present: set[str] = set()
+    heads = _output_heads(network)
+    for node in given.nodes:
+        info = network.vnodes[node.id]
+        config = {**node.config, "trainable": False} if info.parameters else dict(node.config)
+        possible = () if node.id in heads else _matrices(network, info)
+        present.update(part.target for part in possible)
+        if chosen := [part for part in possible if not lora.targets or part.target in lora.targets]:
+            id = adapters[node.id] = VNodeId(f"{node.id}_lora")
+            group = {"colocate_group": required_group(info.settings) or id, "colocate_policy": "required"}
+            config |= group
+            inherited = {key: node.config[key] for key in _INHERITED if key in node.config}
+            nodes.append(Node(id=id, type=ADAPTER.name, config={**_config(lora, chosen), **inherited, **group}))
+            if (edge := info.in_edges[0]) is None:
+                inputs = [replace(entry, node_id=id) if entry.node_id == node.id else entry for entry in inputs]
+            else:
+                edges[edge] = replace(edges[edge], target=id)
+            edges.append(Edge(source=id, target=node.id))
+        nodes.append(replace(node, config=config))
+    if not adapters or set(lora.targets) - present:
+        found = f"has {', '.join(sorted(present))}" if present else "has no linear layer but its output head"
+        wanted = ", ".join(name for name in lora.targets if name not in present) or "its layers"
+        raise InvalidNetwork([f"LoRA cannot adapt {wanted}: model {given.name!r} {found}"])
+    # The other metrics measure the training of weights that are now frozen.
+    metrics = tuple(metric for metric in given.metrics if metric.type == "activation_rms")
+    changed = replace(given, nodes=tuple(nodes), edges=tuple(edges), inputs=tuple(inputs), metrics=metrics)
+    return replace(
+        analyse(changed, with_adapters=True),
+        id=network.id,
+        rewrites=(*network.rewrites, lora.rewrite),
+        heads=network.heads,
+        adapters=adapters,
+        frozen=frozenset(vnode for vnode, info in network.vnodes.items() if info.parameters),
+    )
+
+
+def parts(network: Network, layer: VNodeId) -> tuple[AdapterPart, ...]:
+    """Returns the pairs of LoRA matrices that adapt a layer; none if it has no adapter."""
+    adapter = network.adapters.get(layer)
+    return () if adapter is None else adapter_parts(network.vnodes[adapter].settings)
+
+
+def _config(lora: LoRA, chosen: list[AdapterPart]) -> dict[str, ConfigValue]:
+    return {
+        "rank": lora.rank,
+        "alpha": lora.alpha,
+        "targets": " ".join(part.target for part in chosen),
+        "matrices": " ".join(part.matrix for part in chosen),
+        "first": tuple(part.first for part in chosen),
+        "rows": tuple(part.rows for part in chosen),
+        "columns": tuple(part.columns for part in chosen),
+    }
+
+
+def _output_heads(network: Network) -> set[VNodeId]:
+    """Returns the nodes that directly feed a loss or an output, and those that share their weight with another node."""
+    definition = network.definition
+    costs = {cost.node_id for cost in definition.costs}
+    return {
+        *(edge.source for edge in definition.edges if edge.target in costs),
+        *(output.node_id for output in definition.outputs),
+        *(vnode for tied in network.tie_classes() for vnode in tied),
+    }
+
+
+def _matrices(network: Network, info: VNodeInfo) -> tuple[AdapterPart, ...]:
+    """Returns the matrices of a node that LoRA can adapt. The halves of a fused up and gate projection count separately, as in peft."""
+    shapes = {spec.name: spec.shape for spec in info.parameters if len(spec.shape) == 2}
+    if info.node.type in ("attention", "attention_head"):
+        return tuple(AdapterPart(name.partition(".")[0], name, 0, *shape) for name, shape in shapes.items())
+    if info.node.type != "linear":
+        return ()
+    rows, columns = shapes["weight"]
+    readers = {network.vnodes[network.definition.edges[edge].target].node.type for edge in info.out_edges[0]}
+    if readers == {"swiglu"}:
+        half = rows // 2
+        return AdapterPart("up", "weight", 0, half, columns), AdapterPart("gate", "weight", half, half, columns)
+    target = info.node.id.rpartition("_")[2]
+    if target not in ("up", "gate", "down"):
+        target = "up" if rows > columns else "down" if rows < columns else "o"
+    return (AdapterPart(target, "weight", 0, rows, columns),)

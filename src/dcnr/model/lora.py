@@ -1,0 +1,96 @@
+"""The settings of low-rank adaptation (LoRA; Hu et al., 2021). The command line imports this module, so it must load quickly."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from dcnr.errors import UsageError
+
+TARGETS = ("q", "k", "v", "o", "up", "gate", "down")
+"""The matrices of a transformer block that can get an adapter."""
+_PEFT_TARGETS = {
+    **{f"{name}_proj": (name,) for name in TARGETS},
+    "c_attn": ("q", "k", "v"),
+    "c_proj": ("o", "down"),
+    "c_fc": ("up",),
+    "all-linear": TARGETS,
+}
+"""The targets that peft's names of modules stand for."""
+RANK_MOST = 1024
+ALPHA_MOST = 1e6
+_PREFIX = "lora:"
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class LoRA:
+    """Fine-tuning with low-rank adapters: the model's weights are frozen, and each target matrix W acts as W + alpha / rank * B @ A.
+
+    ``alpha`` defaults to twice the rank. ``targets``: some of q, k, v, o, up, gate and down, or peft's names such as ``q_proj``, as a list
+    or separated by commas; by default all linear layers but the output head. Raises :class:`~dcnr.errors.UsageError` for other values.
+    """
+
+    rank: int
+    alpha: float
+    targets: tuple[str, ...]
+    """The adapted matrices in the order of :data:`TARGETS`; empty = all that the model has."""
+
+    def __init__(self, rank: int = 8, alpha: float | None = None, targets: str | Sequence[str] = ()) -> None:
+        if type(rank) is not int or not 1 <= rank <= RANK_MOST:
+            raise UsageError(
+                f"lora_rank must be an integer from 1 to {RANK_MOST}, found {rank!r:.40}", argument="lora_rank"
+            )
+        alpha = 2 * rank if alpha is None else alpha
+        if type(alpha) not in (int, float) or not 0 < alpha <= ALPHA_MOST or math.isnan(alpha):
+            raise UsageError(
+                f"lora_alpha must be above 0 and at most {ALPHA_MOST:,.0f}, found {alpha!r:.40}", argument="lora_alpha"
+            )
+        object.__setattr__(self, "rank", rank)
+        object.__setattr__(self, "alpha", float(alpha))
+        object.__setattr__(self, "targets", _targets(targets))
+
+    def __str__(self) -> str:
+        return f"rank {self.rank}, alpha {self.alpha:g}, on {', '.join(self.targets) or 'all linear layers'}"
+
+    @property
+    def scale(self) -> float:
+        """The factor of B @ A."""
+        return self.alpha / self.rank
+
+    @property
+    def rewrite(self) -> str:
+        """The name of the graph rewrite (:mod:`dcnr.model.rewrite`) that inserts these adapters, as records and releases store it."""
+        return f"{_PREFIX}rank={self.rank},alpha={self.alpha!r},targets={'+'.join(self.targets) or 'all-linear'}"
+
+
+def _targets(given: str | Sequence[str]) -> tuple[str, ...]:
+    chosen: set[str] = set()
+    for name in given.replace(",", " ").split() if isinstance(given, str) else given:
+        word = str(name).lower()
+        if word not in TARGETS and word not in _PEFT_TARGETS:
+            raise UsageError(
+                f"lora_targets: found {name!r:.40}, expected some of {', '.join(TARGETS)}, or peft's names such as q_proj",
+                argument="lora_targets",
+            )
+        chosen.update(_PEFT_TARGETS.get(word, (word,)))
+    return () if len(chosen) == len(TARGETS) else tuple(name for name in TARGETS if name in chosen)
+
+
+def is_lora(rewrite: str) -> bool:
+    """Whether the graph rewrite of this name inserts LoRA adapters."""
+    return rewrite.startswith(_PREFIX)
+
+
+def lora_in(rewrites: Iterable[str]) -> LoRA | None:
+    """Returns the LoRA settings among the rewrites of a record or release, if any. Raises :class:`UsageError` if they are malformed."""
+    for name in filter(is_lora, rewrites):
+        try:
+            values = dict(part.split("=") for part in name.removeprefix(_PREFIX).split(","))
+            lora = LoRA(int(values["rank"]), float(values["alpha"]), values["targets"].split("+"))
+        except (ValueError, KeyError):
+            lora = None
+        if lora is None or lora.rewrite != name:  # A later version may have further settings.
+            raise UsageError(f"found the adapter settings {name!r:.100}, which this version of DCNR does not know")
+        return lora
+    return None

@@ -1,0 +1,44 @@
+"""The sequence length of a language model: the most that its nodes allow, and the model with rows of another length than declared."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from dcnr.errors import InvalidNetwork
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import InputSpec
+from dcnr.model.network import Network
+from dcnr.model.node_type import TensorSpec
+
+
+def positions(network: Network) -> int | None:
+    """Returns the longest sequence that a model can read, which is the smallest ``seq_len`` of its nodes; ``None`` = none has one."""
+    limits = (info.settings.get("seq_len") for info in network.vnodes.values())
+    return min((limit for limit in limits if isinstance(limit, int)), default=None)
+
+
+def with_context(network: Network, context: int) -> Network:
+    """Returns the model, under the same id, with inputs of ``context`` tokens. Raises :class:`InvalidNetwork` if it cannot have them."""
+    given = network.definition
+    if not _are_tokens(given.inputs):
+        raise InvalidNetwork([f"context: model {given.name!r} does not read sequences of tokens, so it has none"])
+    if context > (most := positions(network) or context):
+        raise InvalidNetwork([f"context: found {context}, expected at most {most}, the positions of {given.name!r}"])
+    if all(entry.shape == (context,) for entry in given.inputs):
+        return network
+    inputs = tuple(replace(entry, shape=(context,)) for entry in given.inputs)
+    nodes = tuple(replace(node, input_shapes=None, output_shapes=None) for node in given.nodes)
+    changed = analyse(replace(given, inputs=inputs, nodes=nodes))
+    return replace(changed, id=network.id, rewrites=network.rewrites, heads=network.heads)
+
+
+def trimming(network: Network) -> Network:
+    """Returns the model with microbatches that end with their longest example. Raises :class:`InvalidNetwork` unless it predicts tokens."""
+    if not _are_tokens((*network.definition.inputs, *network.cost_targets())):
+        raise InvalidNetwork([f"trim_padding: model {network.definition.name!r} does not predict sequences of tokens"])
+    return replace(network, trims_padding=True)
+
+
+def _are_tokens(specs: Iterable[InputSpec | TensorSpec]) -> bool:
+    return all(spec.dtype == "int64" and len(spec.shape) == 1 for spec in specs)
