@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Protocol
 
 import numpy as np
@@ -79,9 +80,9 @@ class StepResult:
 class Trainer:
     """Trains a model in this process. ``steps_done`` counts finished steps.
 
-    ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analyzed model. ``rewrites`` are applied as for
-    a new session. ``placement`` maps VNodes to hosts; it only decides how kernel groups are joined into segments, and never changes a bit.
-    To compare bits with a PNode's, first call :func:`dcnr.compute.environment.prepare`.
+    ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analyzed model. ``rewrites`` and those of the
+    recipe, such as LoRA, are applied as for a new session. ``placement`` maps VNodes to hosts; it only decides how kernel groups are joined
+    into segments, and never changes a bit. To compare bits with a PNode's, first call :func:`dcnr.compute.environment.prepare`.
     """
 
     def __init__(
@@ -96,7 +97,8 @@ class Trainer:
         """Raises :class:`~dcnr.errors.InvalidNetwork`, :class:`InvalidData` if there are fewer rows than a batch needs, and
         :class:`UsageError` for a model without cost or a delay that is not supported."""
         recipe.check_delay()
-        self.network = reading(rewritten(network_of(model), rewrites), recipe.columns)
+        names = dict.fromkeys((*rewrites, *recipe.rewrites))
+        self.network = reading(rewritten(network_of(model), names), recipe.columns)
         if not self.network.definition.costs:
             raise UsageError(f"model {self.network.definition.name!r} has no cost, which training needs")
         self.recipe = recipe
@@ -105,11 +107,11 @@ class Trainer:
         if self._rows.total < recipe.batch_size:
             raise InvalidData(f"found {self._rows.total} rows, expected at least a batch of {recipe.batch_size}")
         self._whole = WholeModel(self.network, recipe, placement)
-        self._states = {
-            vnode: VNodeState.initial(self.network, recipe, vnode, training=True)
-            for vnode, info in self.network.vnodes.items()
-            if info.parameters
-        }
+
+    @cached_property
+    def _states(self) -> dict[VNodeId, VNodeState]:
+        """The state of each VNode with parameters. It is drawn from the seed at its first use, unless weights were loaded before."""
+        return {v: VNodeState.initial(self.network, self.recipe, v, training=True) for v in self._whole.holders}
 
     def step(self) -> StepResult:
         """Train one step."""
@@ -167,30 +169,32 @@ class Trainer:
         return as_written(self.network, run, lambda tensor, first, last: tensor[first:last])
 
     def state_objects(self) -> dict[VNodeId, bytes]:
-        """State objects of the current step, one per VNode with parameters, the same as in a session's checkpoint."""
-        return {vnode: state.to_bytes() for vnode, state in self._states.items()}
+        """State objects of the current step, as a session writes them: one per VNode with parameters, except frozen ones."""
+        return {vnode: self._states[vnode].to_bytes() for vnode in self._whole.owned}
 
     def load_weights(self, objects: Mapping[VNodeId, bytes]) -> None:
-        """Start with the weights of another session's state objects and a new optimizer state. Raises :class:`UsageError` if one is
-        missing, and :class:`~dcnr.errors.ComputeError` if one is of another model."""
-        self._expect(objects)
+        """Start with the weights of a release's or another session's objects, and a new optimizer state. Missing LoRA adapters follow
+        from the seed. Raises :class:`UsageError` if another is missing, and :class:`~dcnr.errors.ComputeError` for one of another model."""
+        self._expect({*objects, *self.network.adapters.values()})
         self._states = {
             vnode: VNodeState.begin(self.network, self.recipe, vnode, objects[vnode], training=True)
-            for vnode in self._states
+            if vnode in objects
+            else VNodeState.initial(self.network, self.recipe, vnode, training=True)
+            for vnode in self._whole.holders
         }
         self.steps_done = 0
 
     def load_states(self, step: int, objects: Mapping[VNodeId, bytes]) -> None:
-        """Continue after ``step`` from the objects of a checkpoint. Raises the same errors as :meth:`load_weights`."""
+        """Continue after ``step`` from all objects that a checkpoint names. Raises the same errors as :meth:`load_weights`."""
         self._expect(objects)
         self._states = {
             vnode: VNodeState.load(self.network, self.recipe, vnode, objects[vnode], training=True)
-            for vnode in self._states
+            for vnode in self._whole.holders
         }
         self.steps_done = step
 
-    def _expect(self, objects: Mapping[VNodeId, bytes]) -> None:
-        missing = sorted(self._states.keys() - objects.keys())
+    def _expect(self, given: Iterable[VNodeId]) -> None:
+        missing = sorted(set(self._whole.holders).difference(given))
         if missing:
             raise UsageError(f"missing state objects of VNodes {', '.join(missing)}")
 

@@ -23,7 +23,7 @@ from dcnr.protocol.base import Signed
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
-from dcnr.session.release import Release, ReleaseInfo, release_in
+from dcnr.session.release import Release, ReleaseInfo, release_in, weights_key
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
@@ -213,9 +213,15 @@ class Requests:
 
         sealed = await self.data.get_evidence(name)
         opened = open_sealed(sealed, verify)
+
+        async def read(sha256: Sha256) -> bytes:
+            try:
+                return await self.data.get_dataset_object(exhibit_key(opened.id, sha256))
+            except NotFound:  # Frozen weights are only stored with their release.
+                return await self.data.get_dataset_object(weights_key(sha256))
+
         try:
-            keys = [exhibit_key(opened.id, sha256) for sha256 in opened.evidence.objects]
-            return to_file(sealed, [await self.data.get_dataset_object(key) for key in keys])
+            return to_file(sealed, [await read(sha256) for sha256 in opened.evidence.objects])
         except NotFound:
             return to_file(sealed, ())
 

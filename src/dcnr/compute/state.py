@@ -217,7 +217,12 @@ class VNodeState:
     def load(
         network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
     ) -> VNodeState:
-        """Loads a state object. Raises :class:`ComputeError` naming VNode and tensor unless it has exactly the required tensors."""
+        """Loads a state object. Raises :class:`ComputeError` naming VNode and tensor unless it has exactly the required tensors.
+
+        The object of a frozen VNode is a release's in every checkpoint, so it may have a smaller dtype.
+        """
+        if vnode in network.frozen:
+            return VNodeState.begin(network, recipe, vnode, source, training=training)
         try:
             tensors = read(source, layout(network, recipe, vnode), with_optimizer=training)
         except (ValueError, RecursionError) as error:

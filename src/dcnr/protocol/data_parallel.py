@@ -13,7 +13,7 @@ from dcnr.ids import Epoch, Instance, PeerId, SessionId, VNodeId
 from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.pipeline import MetricValue
 from dcnr.protocol.ranges import Ranges
-from dcnr.protocol.references import CostTargets
+from dcnr.protocol.references import CostTargets, StateRef
 from dcnr.protocol.shards import Slice, Summand
 
 
@@ -37,6 +37,8 @@ class Contribute(Message):
     authority: tuple[Signed, ...] = ()
     model_name: str = ""
     """Name under which the model was imported; '' = it was not imported."""
+    frozen: tuple[StateRef, ...] = ()
+    """The release's objects of the model's frozen VNodes. The PNode answers when it has them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

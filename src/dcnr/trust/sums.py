@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.ranges import Ranges
@@ -122,6 +122,8 @@ class WrongSum:
     """Whether the numeric class has the portable kernels."""
     weights: tuple[Sha256, ...] = ()
     """Hashes of the weight shards. Loading them shows whether they have the version that the PNode has signed."""
+    frozen: tuple[tuple[VNodeId, Sha256], ...] = ()
+    """Hash of the release's object of each frozen VNode, which the version covers too."""
     behind: int = 0
     """Number of updates that the weights in this evidence lack: 1 = that of the previous step, which ``--delay 1`` allows; else 0."""
     objects: tuple[Sha256, ...] = ()
@@ -139,6 +141,7 @@ class WrongSum:
                 "behind": self.behind,
                 "objects": list(self.objects),
             }
+            | ({"frozen": dict(self.frozen)} if self.frozen else {})
         )
 
     @staticmethod
@@ -152,6 +155,7 @@ class WrongSum:
                 definition=str(value["definition"]).encode(),
                 portable=bool(value["portable"]),
                 weights=tuple(Sha256(str(sha256)) for sha256 in value["weights"]),
+                frozen=tuple((VNodeId(str(v)), Sha256(str(sha256))) for v, sha256 in value.get("frozen", {}).items()),
                 behind=int(bool(value["behind"])),
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
             )
@@ -171,7 +175,8 @@ class WrongSum:
     @property
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the sum."""
-        return tuple(sorted({*self.weights, *(sha256 for columns in self.account.rows for sha256 in columns)}))
+        rows = (sha256 for columns in self.account.rows for sha256 in columns)
+        return tuple(sorted({*self.weights, *dict(self.frozen).values(), *rows}))
 
     def given_otherwise(self) -> str:
         """Names an input in which the accused contributor and an auditor differ, so that it need not be at fault; '' = none."""

@@ -50,6 +50,7 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[st
             definition=evidence.definition.decode(),
             record=evidence.record.decode(),
             step=claimed.step - 1 - evidence.behind,
+            states=evidence.frozen,
             weights=evidence.weights,
         )
     )

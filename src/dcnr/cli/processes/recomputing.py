@@ -18,7 +18,9 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.compute.environment import variables
 from dcnr.config import LIMITS
-from dcnr.errors import ComputeError
+from dcnr.errors import ComputeError, Refused
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
 from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.log import Entry, trained
@@ -81,10 +83,19 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
     record = Record.from_bytes(files.record)
     record = replace(record, recipe=trained(record.recipe, entries))
     manifests = {step: run.manifest(files, step) for step in planned.commits}
-    base_objects: dict[str, bytes] = {}
     base = run.manifest(files, planned.base_step) if planned.base_step else run.initial(files)
-    if base is not None:
-        base_objects = {vnode: run.state_object(files, base, vnode) for vnode in base.states}
+    sources = {} if base is None else dict.fromkeys(base.states, base)
+    frozen = record.computed(analyse(from_canonical_json(files.definition))).frozen
+    if frozen and (release := run.initial(files)) is not None:
+        # The record names the release, so a checkpoint that names other frozen weights is found to differ.
+        sources |= {vnode: release for vnode in release.states if vnode in frozen}
+    base_objects: dict[str, bytes] = {}
+    for vnode, manifest in sources.items():
+        try:
+            base_objects[vnode] = run.state_object(files, manifest, vnode)
+        except Refused:  # Downloading a large model may take longer than a token is valid.
+            files = run.files()
+            base_objects[vnode] = run.state_object(files, manifest, vnode)
     losses = {
         step: loss
         for manifest in manifests.values()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +70,10 @@ def columns_of(definition: Definition) -> list[str]:
     return list(dict.fromkeys(names))
 
 
+def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
+    return {vnode: hashlib.sha256(data).hexdigest() for vnode, data in objects.items()}
+
+
 def _emit(line: dict[str, Any]) -> None:
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()
@@ -93,6 +97,7 @@ def recompute(folder: Path) -> None:
     with connect(request["address"]) as net:
         rows = NetworkRows(net, request["session"], record, columns_of(applied(definition, record.recipe.columns)))
         trainer = Trainer(definition, record.recipe, rows, rewrites=record.rewrites)
+        frozen = {}
         if request["base_vnodes"]:
             objects = {
                 VNodeId(vnode): (folder / f"{hashlib.sha256(vnode.encode()).hexdigest()}.safetensors").read_bytes()
@@ -102,12 +107,13 @@ def recompute(folder: Path) -> None:
                 trainer.load_states(request["base_step"], objects)
             else:
                 trainer.load_weights(objects)
+            frozen = _hashes({vnode: data for vnode, data in objects.items() if vnode in trainer.network.frozen})
+            del objects
         while trainer.steps_done < max(commits):
             done = trainer.step()
             _emit({"step": done.step, "loss": done.loss})
             if done.step in commits:
-                states = {vnode: hashlib.sha256(data).hexdigest() for vnode, data in trainer.state_objects().items()}
-                _emit({"commit": done.step, "states": states})
+                _emit({"commit": done.step, "states": frozen | _hashes(trainer.state_objects())})
 
 
 def main() -> int:

@@ -12,7 +12,7 @@ import itertools
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -26,6 +26,7 @@ from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_m
 from dcnr.compute.data_parallel.shard_io import ShardIO, expect_new, label_of, put
 from dcnr.compute.data_parallel.shards import labels
 from dcnr.compute.data_parallel.whole_model import HERE, Outputs
+from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.network import Segment
@@ -75,16 +76,18 @@ class ModelExecutor:
         if isinstance(task, t.Measure):
             name, facts, gflops = environment.measure_kernels(1, task.portable)
             return t.Measured(numeric_class=name, class_facts=facts, gflops=gflops)
+        frozen: Mapping[VNodeId, VNodeState] = {}
         if isinstance(task, t.Open | t.Close):
             if self._model is not None:
                 self._model.end()
+                frozen = self._model.reusable(task) if isinstance(task, t.Open) else {}
             self._model = None
             environment.return_freed_memory()
         if isinstance(task, t.Close):
             return t.Closed()
         if isinstance(task, t.Open):
             begun = time.perf_counter()
-            self._model = _OpenModel(task, self._objects, self._connect)
+            self._model = _OpenModel(task, self._objects, self._connect, frozen)
             environment.return_freed_memory()
             version = self._model.version()
             earlier = self._model.version(self._model.delay) if self._model.delay else version
@@ -100,14 +103,22 @@ class ModelExecutor:
 class _OpenModel:
     """The loaded model of one session: runs its tasks on the local and remote partitions, and tracks each step's microbatches."""
 
-    def __init__(self, task: t.Open, objects: Objects, connect: Connect | None) -> None:
-        self.whole = whole_model(task)
+    def __init__(
+        self, task: t.Open, objects: Objects, connect: Connect | None, frozen: Mapping[VNodeId, VNodeState]
+    ) -> None:
+        """``frozen``: states of frozen VNodes that this process has loaded already."""
+        self.whole, self._opened = whole_model(task), task
+        self._base = {vnode: sha256 for vnode, sha256 in task.states if vnode in self.whole.network.frozen}
+        """Hash of the release's object of each frozen VNode."""
+        if missing := sorted(self.whole.network.frozen.intersection(self.whole.holders) - self._base.keys()):
+            raise ComputeError(f"the frozen weights of VNode {missing[0]} are not named", missing[0])
         self._session, self._objects, self._recipe = task.session, objects, self.whole.recipe
         self._partitions: dict[str, ModelPartition] = {}
         self._remotes: dict[str, RemotePartition] = {}
         for share in task.shares or [t.Share(address=HERE, vnodes=(), threads=sys.maxsize)]:
             if share.address == HERE:
                 self._partitions[HERE] = ModelPartition(self.whole, HERE, updates=task.updates, threads=share.threads)
+                self._partitions[HERE].frozen.update(frozen)
             else:
                 assert connect is not None
                 self._remotes[share.address] = RemotePartition(connect(share.address))
@@ -124,24 +135,30 @@ class _OpenModel:
         self._steps: dict[int, _StepAccounting] = {}
         """Bookkeeping of the steps for which microbatches can be computed: the next one and, with the one-step delay, the one after."""
         try:
-            self._load(task)
+            self._load(task, frozen)
         except BaseException:
             self.end()
             raise
 
-    def _load(self, task: t.Open) -> None:
+    def _load(self, task: t.Open, loaded: Collection[VNodeId]) -> None:
         for address, remote in self._remotes.items():
             remote.open(task, address)
+        given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
+        for vnode in self._base if task.weights else self.whole.holders:
+            if vnode not in loaded:
+                source = self._objects.read(self._session, given[vnode]) if vnode in given else None
+                self._partition(vnode).load(vnode, source, task.begin)
         if task.weights:
             self._each(lambda part: part.allocate())
             self._shard_io.read_weights(task.step, task.weights)
-        else:
-            given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
-            for vnode in self.whole.holders:
-                source = self._objects.read(self._session, given[vnode]) if vnode in given else None
-                self._partition(vnode).load(vnode, source, task.begin)
         for ahead in range(1 + self.delay):
             self._begin(ahead)
+
+    def reusable(self, task: t.Open) -> Mapping[VNodeId, VNodeState]:
+        """Returns the states of this machine's frozen VNodes if ``task`` needs the same, as when a contributor has fallen behind."""
+        same = (task.session, task.shares) == (self._opened.session, self._opened.shares)
+        here = same and HERE in self._partitions and self._base.items() <= set(task.states)
+        return self._partitions[HERE].frozen if here else {}
 
     def _begin(self, ahead: int) -> None:
         step = self._step + 1 + ahead
@@ -375,8 +392,8 @@ class _OpenModel:
     # --- weights -----------------------------------------------------------------------------------------------
 
     def version(self, back: int = 0) -> str:
-        """Returns the version hash of the weights and scales as they were ``back`` updates ago."""
-        hashes = sorted(self._merged(lambda part: part.hashes(back)).items())
+        """Returns the version hash of the weights and scales as they were ``back`` updates ago. Frozen weights count by their names."""
+        hashes = sorted((self._merged(lambda part: part.hashes(back)) | self._base).items())
         lines = (f"{max(self._step - back, 0)}\n", *(f"{vnode} {sha256}\n" for vnode, sha256 in hashes))
         return hashlib.sha256("".join(lines).encode()).hexdigest()
 

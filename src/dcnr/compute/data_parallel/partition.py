@@ -64,12 +64,15 @@ class ModelPartition:
     def __init__(self, whole: WholeModel, host: str, *, updates: bool, threads: int) -> None:
         """Holds the VNodes of ``host``; with ``updates``, also their optimizer states. At most ``threads`` threads compute at once."""
         self._whole, self._network, self._recipe, self._updates = whole, whole.network, whole.recipe, updates
-        self._vnodes = [vnode for vnode in whole.holders if whole.hosts[vnode] == host]
+        self._vnodes = [vnode for vnode in whole.owned if whole.hosts[vnode] == host]
+        """The VNodes of this machine whose weights are hashed and sent to new contributors: not the frozen ones."""
         self._trained = [vnode for vnode in whole.trained if whole.hosts[vnode] == host]
         self._specs = [(vnode, spec) for vnode in self._trained for spec in self._network.vnodes[vnode].parameters]
         self._last = next((each.index for each in whole.segments if each.host == host and each.backward), None)
         """Index of the segment whose backward pass runs last on this machine, and so completes a microbatch's weight gradients."""
         self._threads = threading.Semaphore(threads)
+        self.frozen: dict[VNodeId, VNodeState] = {}
+        """The loaded states of frozen VNodes. They never change, so a later partition of the same model can take them over."""
         self._states: dict[VNodeId, VNodeState] = {}
         self._steps: dict[int, _StepTensors] = {}
         self._changes: Changes = {}
@@ -85,7 +88,8 @@ class ModelPartition:
             state = VNodeState.initial(network, recipe, vnode, training=True)
         else:
             state = (VNodeState.begin if begin else VNodeState.load)(network, recipe, vnode, source, training=True)
-        self._states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
+        states = self.frozen if vnode in network.frozen else self._states
+        states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
 
     def allocate(self) -> None:
         """Allocates uninitialized states, in place of :meth:`load`, for :meth:`put_weights` to fill."""
@@ -126,9 +130,8 @@ class ModelPartition:
 
     def begin(self, step: int, ahead: int) -> None:
         """Pins the weights with which a step's microbatches are computed. ``ahead``: the number of updates that come before its own."""
-        self._steps[step] = _StepTensors(
-            weights={vnode: state.published[ahead] for vnode, state in self._states.items()}
-        )
+        states = self.frozen | self._states
+        self._steps[step] = _StepTensors(weights={vnode: state.published[ahead] for vnode, state in states.items()})
         self._changes = {}
 
     def stop(self, step: int | None) -> None:

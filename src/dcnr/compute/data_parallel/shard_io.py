@@ -4,7 +4,7 @@ They pass to and from a model's partitions one shard at a time. The partitioning
 
 - gradient sum: the quantized gradients of all trained parameters; their per-row sums of squares; per shard, 1 if all were finite;
 - update: the quantized weight changes; their per-row scales; the scales of the next gradients;
-- weights: for each element size, all weights and scales that have it.
+- weights: for each element size, all weights and scales that have it, except those of frozen VNodes.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ShardIO:
         self._sum, self._update = (values, rows), (values, rows, rows)
         shared = [
             (DTYPES[dtype].itemsize, parts[whole.hosts[vnode]], math.prod(shape))
-            for vnode in whole.holders
+            for vnode in whole.owned
             for key, (dtype, shape) in layout(network, whole.recipe, vnode).items()
             if is_shared(key)
         ]

@@ -57,6 +57,8 @@ class WholeModel:
         self.segments = network.segments(self.hosts)
         self.programs = tuple(SegmentProgram(network, segment) for segment in self.segments)
         self.holders = tuple(vnode for vnode, info in network.vnodes.items() if info.parameters)
+        self.owned = tuple(vnode for vnode in self.holders if vnode not in network.frozen)
+        """VNodes whose states belong to the session: all with parameters, except those that keep the weights of a release."""
         definition = network.definition
         self.columns = tuple(
             dict.fromkeys([*(i.column for i in definition.inputs), *(cost.target for cost in definition.costs)])

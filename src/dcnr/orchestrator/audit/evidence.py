@@ -5,7 +5,8 @@
                                              :class:`dcnr.trust.responses.WrongResponse` or :class:`dcnr.trust.sums.WrongSum`)
     community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, examples, tensors
 
-An auditor stores the objects below its own session, from where they are copied.
+An auditor stores the objects below its own session, from where they are copied. Frozen weights are only named: they stay with
+their release.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import StoreDelete
 from dcnr.membership.identity import is_signed
 from dcnr.model.graph import Definition, canonical_json, json_bytes
@@ -54,6 +55,8 @@ class Accusation:
     draws: Sequence[Draw] = ()
     stored: Sequence[Signed] = ()
     """The accused PNode's signed statement that it has stored a state other than the one in its receipt."""
+    frozen: Collection[VNodeId] = ()
+    """The model's frozen VNodes, whose objects are not copied into the evidence."""
 
 
 class EvidenceArchive:
@@ -108,7 +111,8 @@ class EvidenceArchive:
             size_bytes = 0
         sealed = seal(evidence, effects.signer)
         id = Sha256(hashlib.sha256(sealed).hexdigest())
-        sources = {sha256: object_key(pairs[sha256][0], sha256) for sha256 in evidence.objects}
+        base = {sha256 for vnode, sha256 in evidence.states.items() if vnode in accusation.frozen}
+        sources = {sha256: object_key(pairs[sha256][0], sha256) for sha256 in evidence.objects if sha256 not in base}
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, outcomes))
         return id
 
@@ -142,7 +146,8 @@ class EvidenceArchive:
         assert effects.signer is not None
         sealed = seal(evidence, effects.signer)
         id = Sha256(hashlib.sha256(sealed).hexdigest())
-        sources = {sha256: object_key(session, sha256) for sha256 in evidence.objects}
+        base = dict(evidence.frozen).values() if isinstance(evidence, WrongSum) else ()
+        sources = {sha256: object_key(session, sha256) for sha256 in evidence.objects if sha256 not in base}
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, ()), lambda _: copied())
         return id
 

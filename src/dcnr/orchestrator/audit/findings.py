@@ -62,6 +62,7 @@ class AuditFindings:
             ],
             record=self._context.session.record,
             draws=audit.draws,
+            frozen=self._context.network.frozen,
         )
         interval.evidence[peer] = self._auditors.archive.keep(accusation, outcomes)
 

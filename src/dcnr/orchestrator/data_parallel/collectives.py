@@ -28,7 +28,7 @@ class Collectives:
             base_s
             + 2 * (1 + recipe.delay) * sum_bytes(self.values, recipe.gradient_bits or 8, recipe.microbatches) / speed
         )
-        weights_bytes = sum(info.parameter_bytes for info in session.network.vnodes.values())
+        weights_bytes = sum(session.network.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
         get_s = base_s + 2 * effects.limits.passed_at_once * weights_bytes / self.shards / speed
         patience = OrderTimeouts(send_s=send_s, get_s=get_s, add_s=base_s)
         self.orders = TransferOrders(effects.nodes.neighbour, lambda: effects.awake, patience)

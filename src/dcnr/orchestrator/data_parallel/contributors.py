@@ -56,7 +56,8 @@ def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
 
 def invitation(session: TrainingView, peer: PeerId) -> m.Contribute:
     """The request to a PNode to contribute. It answers with the weights and sums that it has."""
-    state = session.state
+    state, frozen = session.state, session.commits.frozen()
+    token = session.effects.token(f"objects/{session.id}/read") if frozen else ""
     return m.Contribute(
         session=session.id,
         epoch=state.epoch,
@@ -68,6 +69,10 @@ def invitation(session: TrainingView, peer: PeerId) -> m.Contribute:
         token=session.peer_snapshots.token,
         authority=state.authority,
         model_name=session.effects.model_name(session.record),
+        frozen=tuple(
+            m.StateRef(vnode=v, sha256=each.sha256, size_bytes=each.size_bytes, token=token)
+            for v, each in frozen.items()
+        ),
     )
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.problem import Problem
@@ -14,8 +17,9 @@ from dcnr.orchestrator.session.views import TrainingView
 class UpdaterRecruiting:
     """Decides whether a second updater is worth the pause of a move."""
 
-    def __init__(self, session: TrainingView, moves: Moves) -> None:
-        self._session, self._moves = session, moves
+    def __init__(self, session: TrainingView, moves: Moves, computes: Callable[[PeerId], bool]) -> None:
+        """``computes`` tells whether a PNode contributes to the session, and so has its frozen weights."""
+        self._session, self._moves, self._computes = session, moves, computes
         self._next_attempt_at = session.effects.now
         self._attempts = 0
         """Number of attempts to add a second updater to the current placement, for exponential backoff."""
@@ -51,6 +55,8 @@ class UpdaterRecruiting:
             return
         long_ago = effects.now - limits.rebalance_every_s
         steady = {p for p, node in nodes.items() if node.linked_at <= long_ago and not nodes.on_probation(p)}
+        if session.network.frozen:  # The session would stand still while another PNode downloads the base model.
+            steady = set(filter(self._computes, steady))
         effects.flows.start(self._recruit(self._moves.restricted_to(steady), cost_s, limits.pairing_share * left_s))
 
     async def _recruit(self, problem: Problem, cost_s: float, most_s: float) -> None:

@@ -53,7 +53,7 @@ class DataParallel(Strategy):
         self._collectives = Collectives(session, self.uses, self.advance)
         self._updates = WeightUpdates(session, self._collectives, failures, self._published)
         self._failover = UpdaterFailover(session, placing, self._lagging_updater, self._updater_replaced)
-        self._recruiting = UpdaterRecruiting(session, moves)
+        self._recruiting = UpdaterRecruiting(session, moves, self.computes)
         self._steps: list[DataParallelStep] = []
         """The data-parallel training steps in progress, oldest first. There are up to two with ``--delay 1``."""
         self._expire_orders_at = Instant(0.0)
@@ -274,9 +274,8 @@ class DataParallel(Strategy):
             steps = [step for step in self._steps if step.computes(peer)] or self._steps[-1:]
             text = steps[0].describe(peer) if steps else "it waits for the next step"
         else:
-            text = self.why_unused(peer, node) or (
-                "it has not answered yet" if self.uses(peer) else "it was not asked yet"
-            )
+            invited = "it gets the base model" if session.network.frozen else "it has not answered yet"
+            text = self.why_unused(peer, node) or (invited if self.uses(peer) else "it was not asked yet")
         if peer in updaters:
             other = self._failover.other(peer)
             text = f"it updates the weights {f'as PNode {other[:8]} does' if other else 'alone'}; {text}"

@@ -129,9 +129,10 @@ class UpdaterFailover:
         """Drop a lagging updater unless it catches up in twice the other one's time, plus the time to download its states or a sum."""
         session, effects, limits = self._session, self._session.effects, self._session.effects.limits
         peer, step = awaited
-        size_bytes = sum(info.parameter_bytes for info in session.network.vnodes.values())
+        size_bytes = sum(session.network.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
         if step == session.state.base.step:
             size_bytes = session.peer_snapshots.size_bytes
+            size_bytes += sum(each.size_bytes for each in session.commits.frozen().values())
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
         patience_s += size_bytes / limits.updater_least_bytes_per_s
 

@@ -176,16 +176,18 @@ class ReadOnlyPlacement(ABC):
     def _tickets(self, peer: PeerId) -> m.Tickets:
         owner, manifest = self.owner, self._manifest
         token = self.effects.token(f"objects/{owner.id}/read")
-        if manifest is None:
-            infos = self.network.vnodes.values()
-            initial = [info.node.id for info in infos if info.parameters and self.locations.get(info.node.id) == peer]
-            states = tuple(m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token="") for v in initial)
-        else:
-            states = tuple(
-                m.StateRef(vnode=v, sha256=s.sha256, size_bytes=s.size_bytes, token=token)
-                for v, s in manifest.states.items()
-                if self.locations.get(v) == peer
-            )
+        stored = {} if manifest is None else manifest.states
+        states = tuple(
+            m.StateRef(vnode=v, sha256=s.sha256, size_bytes=s.size_bytes, token=token)
+            for v, s in stored.items()
+            if self.locations.get(v) == peer
+        )
+        # The others follow from the seed, such as the adapters of a LoRA session before its first step.
+        states += tuple(
+            m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token="")
+            for v, info in self.network.vnodes.items()
+            if info.parameters and v not in stored and self.locations.get(v) == peer
+        )
         return m.Tickets(
             session=self.id,
             epoch=Epoch(0),

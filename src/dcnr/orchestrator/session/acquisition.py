@@ -73,8 +73,8 @@ def _continue(session: Session, reports: Reports, progress: HostProgress, adopti
     """Continue where the previous owner was: with its steps, its open microbatches, and its planned snapshot."""
     session.begin_steps(progress.done_step).reopen(progress.last_opened)
     opened_step = progress.last_opened[0] if progress.last_opened is not None else progress.done_step
-    stateful = {s.peer for v, s in session.state.placement.items() if session.network.vnodes[v].parameters}
-    session.checkpoints.adopt(adoption.answers, adoption.snapshot_at(stateful), opened_step)
+    storing = {session.state.placement[vnode].peer for vnode in session.commits.owned}
+    session.checkpoints.adopt(adoption.answers, adoption.snapshot_at(storing), opened_step)
     session.evaluations.resume_after(session.checkpoints.newest_due())
     session.become(Phase.RUNNING)
     for step, loss in sorted(progress.losses.items()):

@@ -6,8 +6,9 @@ the session continues without it if others have room. It also excludes a PNode t
 
 from __future__ import annotations
 
+from dcnr.flow import Flow
 from dcnr.ids import PeerId, VNodeId
-from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.session.phase import ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine
@@ -137,6 +138,9 @@ class Failures:
         """Handle a host that could not load its state: check whether the checkpoint is damaged or the error was temporary."""
         session = self._session
         base, peer_snapshots, commits = session.state.base, session.peer_snapshots, session.commits
+        if vnode in commits.frozen():
+            self._recover_after(self._check_frozen(vnode))
+            return
         if base.manifest is None and session.record.init is not None:
             session.suspend(0, f"the initial weights of the session cannot be read: {reason}")
             return
@@ -148,10 +152,24 @@ class Failures:
         if base.manifest is None or base.manifest not in commits.manifests or session.state.on_pnodes():
             self._placing.roll_back()
             return
+        self._recover_after(commits.check(base))
+
+    def _recover_after(self, check: Flow[None]) -> None:
+        """Stop training, and place the session again when the ``check`` of its stored objects is done."""
+        session = self._session
         session.become(Phase.RECOVERING)
         session.interrupt()
         session.steps = None
-        session.effects.flows.start(commits.check(base), lambda _: self._placing.place())
+        session.effects.flows.start(check, lambda _: self._placing.place())
+
+    async def _check_frozen(self, vnode: VNodeId) -> None:
+        """Suspend the session if the release's object of a frozen VNode is damaged. Its checkpoints stay valid: all name that object."""
+        session = self._session
+        if (damage := await session.commits.frozen_damage(vnode)) and session.phase in ONGOING:
+            session.suspend(
+                session.state.newest().step,
+                f"the base model cannot be read ({damage}): repair the store (`dcnr store check`), then resume the session",
+            )
 
     async def _fail(self, step: int, vnode: VNodeId, reason: str) -> None:
         session = self._session

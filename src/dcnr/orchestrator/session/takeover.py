@@ -27,9 +27,9 @@ class Adoption:
     reports: list[tuple[PeerId, m.Message]] = field(default_factory=list)
     """The progress reports that hosts have sent to the new owner during a takeover, for replay: in order of arrival, each at least once."""
 
-    def snapshot_at(self, stateful: Collection[PeerId]) -> int:
-        """The step of the snapshot that all hosts with parameters plan or have stored; 0 = there is none."""
-        planned = {self.answers[peer].snapshot_at for peer in stateful}
+    def snapshot_at(self, storing: Collection[PeerId]) -> int:
+        """The step of the snapshot that all hosts with states to store (``storing``) plan or have stored; 0 = there is none."""
+        planned = {self.answers[peer].snapshot_at for peer in storing}
         return planned.pop() if len(planned) == 1 else 0
 
 

@@ -9,6 +9,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
+from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import SessionState
@@ -26,6 +27,7 @@ class SessionView(Protocol):
     network: Network
     node_types: frozenset[str]
     batches: Batches
+    commits: Commits
     excluded: set[PeerId]
 
     @property

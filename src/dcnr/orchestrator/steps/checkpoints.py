@@ -6,7 +6,7 @@ A checkpoint is atomic: all objects are stored before the manifest, and the mani
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from dcnr.errors import Unavailable
 from dcnr.ids import LogIndex, PeerId, SessionId
@@ -35,7 +35,7 @@ class Checkpoints(Snapshots[Checkpoint]):
     def __init__(
         self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, owner: SnapshotOwner
     ) -> None:
-        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=commits.stateful)
+        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=commits.owned)
         self.full = ""
         """Why the store is too full for this session's checkpoints; '' = it accepts them."""
         self.busy = False
@@ -278,7 +278,9 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._effects.flows.start(self._commit(snapshot))
 
     async def _commit(self, checkpoint: Checkpoint) -> None:
-        base = await self._commits.write(checkpoint.step, {v: checkpoint.states[v] for v in self._vnodes})
+        instance = self._log.state.instance
+        states = checkpoint.states | {v: replace(each, instance=instance) for v, each in self._commits.frozen().items()}
+        base = await self._commits.write(checkpoint.step, {v: states[v] for v in self._commits.stateful})
         if self._current is not checkpoint:
             return  # The session has ended meanwhile, and may train again from an older state.
         index = await self._log.written(

@@ -53,6 +53,8 @@ class Commits:
         self.initial: CheckpointManifest | None = None
         """Manifest of the session's initial weights, if they come from another session or a release."""
         self.stateful = tuple(v for v, info in network.vnodes.items() if info.parameters)
+        self.owned = tuple(v for v in self.stateful if v not in network.frozen)
+        """VNodes whose states the hosts upload for a checkpoint. For the frozen ones, it names the objects of the session's release."""
         self.in_use: Callable[[int], bool] = lambda step: False
         """Callback that tells whether audits or rollbacks still need a step's checkpoint, although newer ones are verified."""
         self.held: list[int] = []
@@ -119,6 +121,11 @@ class Commits:
         loaded = self.initial if manifest is None else self.manifests[manifest]
         return {v: loaded.states.get(v) if loaded else None for v in self.stateful}
 
+    def frozen(self) -> dict[VNodeId, StoredState]:
+        """The release's object of each frozen VNode. Every manifest names them; a session is only placed if one can be read."""
+        manifests = (each for each in (*self.manifests.values(), self.initial) if each is not None)
+        return {v: each.states[v] for each in manifests for v in each.states if v in self._network.frozen}
+
     def known(self) -> list[RestorePoint]:
         """The initial state and all commits, as far as their manifests are known."""
         commits = [commit for commit in self._log.state.commits if commit.manifest in self.manifests]
@@ -177,6 +184,11 @@ class Commits:
         if damage and self._active() and any(c.step == base.step for c in self._log.state.commits):
             await self._invalidate(base.step, damage)
 
+    async def frozen_damage(self, vnode: VNodeId) -> str:
+        """Verifies the release's object of a frozen VNode. Returns its key with the reason if it is damaged, otherwise ''."""
+        damaged = await self._effects.damaged((object_key(self._id, self.frozen()[vnode].sha256),))
+        return ": ".join(min(damaged.items())) if damaged else ""
+
     async def verify(self, base: Base) -> None:
         """Verifies a new checkpoint's objects. Invalidates it if one is damaged, and otherwise deletes the checkpoints that it supersedes."""
         if damage := await self._damage(base):
@@ -186,9 +198,9 @@ class Commits:
             await self.drop_old()
 
     async def _damage(self, base: Base) -> str:
-        """Key of a checkpoint's first damaged object in the store, with the reason; '' = there is none."""
+        """Key of a checkpoint's first damaged object in the store, with the reason; '' = there is none. Frozen weights are not read."""
         assert base.manifest is not None
-        states = self.manifests[base.manifest].states.values()
+        states = (state for v, state in self.manifests[base.manifest].states.items() if v not in self._network.frozen)
         damaged = await self._effects.damaged(tuple(dict.fromkeys(object_key(self._id, s.sha256) for s in states)))
         return ": ".join(min(damaged.items())) if damaged else ""
 

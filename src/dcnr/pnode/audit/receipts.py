@@ -38,7 +38,7 @@ class Receipts:
         return self._sign is not None
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
-        """Records the hash of a frozen VNode's loaded state, for the host's receipts."""
+        """Records for the receipts the hash of a state that is never updated; for a frozen VNode, that of its release's object."""
         self._books.loaded(vnode, sha256)
 
     def received(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:

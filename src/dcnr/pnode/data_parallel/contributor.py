@@ -17,6 +17,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.data_parallel.base_download import BaseDownload
 from dcnr.pnode.data_parallel.exchange import ShardExchange, discard_received, release_shards
 from dcnr.pnode.data_parallel.group import GroupPartition
 from dcnr.pnode.data_parallel.local_step import LocalStep, SumSigner
@@ -76,6 +77,7 @@ class ContributorSession:
         self._report_due = False
         """Whether the contributor has progress to report to the session's owner at the next :meth:`advance`."""
         self._reads: dict[int, Callable[[TransferEvent], None]] = {}
+        self._base = BaseDownload(ids, out)
         self.shard_exchange = ShardExchange(self, ids, out, Flows(beside=flows), limits.sent_at_once)
 
     @property
@@ -132,6 +134,7 @@ class ContributorSession:
             each.repeat_everything()
         self.ticket = ticket
         self._out.append(Admit(session=tasks.shared(ticket.session), token=ticket.token))
+        self._base.follow(ticket)
         self.advance(report=True)
 
     def work(self, message: m.Work) -> None:
@@ -196,6 +199,7 @@ class ContributorSession:
     def _clear(self) -> None:
         self._flows.stop()
         self.shard_exchange.stop()
+        self._base.stop()
         self._reads = {}
         self._loading, self._reading = False, ()
         for each in self._steps.values():
@@ -228,6 +232,8 @@ class ContributorSession:
     def advance(self, *, report: bool = False) -> None:
         """Starts the assigned work that is missing, and reports to the owner if that is due, or if ``report`` is set."""
         self._report_due |= report
+        if self._base.running:
+            return  # The owner gives no work to a PNode that has not reported, and does not wait for it.
         if self._work is not None and not self.refusal:
             self._start_missing_work(self._work)
         if self._report_due and not self.refusal:
@@ -283,6 +289,7 @@ class ContributorSession:
                         definition=self.ticket.definition.decode(),
                         record=self.ticket.record.decode(),
                         step=weights.step,
+                        states=tuple((ref.vnode, ref.sha256) for ref in self.ticket.frozen),
                         weights=shards,
                     )
                 )
@@ -330,10 +337,14 @@ class ContributorSession:
     # --- transfers ------------------------------------------------------------------------------------------
 
     def owns(self, id: int) -> bool:
-        return id in self._reads or self.shard_exchange.owns(id)
+        return id in self._reads or self._base.owns(id) or self.shard_exchange.owns(id)
 
     def transferred(self, event: TransferEvent) -> None:
         if event.id in self._reads:
             self._reads.pop(event.id)(event)
+        elif self._base.owns(event.id):
+            if failure := self._base.transferred(event):
+                self.end(f"the base model cannot be read: {failure}")
+            self.advance()
         else:
             self.shard_exchange.transferred(event)

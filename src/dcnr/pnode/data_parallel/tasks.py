@@ -37,7 +37,7 @@ class Open:
     """Load the whole model as it is after ``step``, replacing any open one. The first task of a session. Result: :class:`Opened`.
 
     ``states`` names state objects; other VNodes are initialized from the seed. ``weights``, the ordered shards of a :class:`WriteWeights`,
-    may be given instead.
+    may be given instead, for all but the frozen VNodes. ``states`` always names the release's objects of those.
     """
 
     session: SessionId
@@ -244,7 +244,7 @@ class StatesWritten:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteWeights:
-    """Write all weights and quantization scales as shards, for a new contributor. Needs no optimizer state. Result: :class:`Sliced`."""
+    """Write the weights and quantization scales of all but the frozen VNodes as shards, for a new contributor. Result: :class:`Sliced`."""
 
     slices: int
 

@@ -85,7 +85,7 @@ class Assignment:
         self.leaves = {edge: s for s in self.all_segments for edge in s.out_edges}
         refs = {ref.vnode: ref for ref in tickets.states}
         needed = [v for s in self.segments.values() for v in s.states]
-        if missing := sorted({v for v in needed if v not in refs}):
+        if missing := sorted({v for v in needed if v not in refs or (v in self.network.frozen and not refs[v].sha256)}):
             raise ValueError(f"the ticket has no state for {', '.join(missing)}")
         self.states = {
             v: HostedState(

@@ -91,7 +91,7 @@ class StateLoader:
 
     async def _create(self, vnode: VNodeId, source: Handle | None) -> None:
         host, state = self._host, self._host.states[vnode]
-        base_step, constant = host.tickets.base_step, not host.network.uses(vnode)
+        base_step, constant, frozen = host.tickets.base_step, not host.network.uses(vnode), vnode in host.network.frozen
         result: tasks.Loaded = await host.compute(
             CONTROL,
             base_step,
@@ -105,14 +105,14 @@ class StateLoader:
                 training=not host.serving,
                 # A state that is never updated may be that of another session, whatever the step.
                 begin=source is not None and (base_step == 0 or constant),
-                hashes=constant and self._receipts.wanted,
+                hashes=constant and not frozen and self._receipts.wanted,
             ),
         )
         if source is not None:
             host.out.append(Release(handles=(self._sources.pop(vnode),)))
         state.handle = result.state
-        if result.sha256:
-            self._receipts.loaded(vnode, result.sha256)
+        if result.sha256 or frozen:
+            self._receipts.loaded(vnode, result.sha256 or state.ref.sha256)
         if all(s.handle is not None for s in host.states.values()):
             host.report(
                 host.begins_after,

@@ -102,8 +102,9 @@ class SnapshotWriter:
         for other in self._plans.values():
             if (other.holder is None) == (holder is None):
                 return f"the snapshot of step {other.step} is not stored yet"
-        # States that never change are in the store or follow from the seed, so another PNode need not keep them.
-        waiting = {v for v, s in states.items() if holder is None or s.updates}
+        # States that never change are in the store or follow from the seed, so another PNode need not keep them. For frozen
+        # ones, a checkpoint names the objects of their release.
+        waiting = {v for v, s in states.items() if holder is None or s.updates} - self._host.network.frozen
         if not waiting:
             return ""
         self._plans[step] = _PlannedSnapshot(step=step, token=message.token, waiting=waiting, holder=holder)
@@ -196,7 +197,7 @@ class SnapshotWriter:
     # --- changes of states ----------------------------------------------------------------------------------
 
     def loaded(self, vnode: VNodeId) -> None:
-        """Copies a newly loaded state into the planned snapshots, if it is frozen or already at the planned step."""
+        """Copies a newly loaded state into the planned snapshots, if it is never updated or already at the planned step."""
         state = self._host.states[vnode]
         if not state.here:
             return

@@ -27,6 +27,7 @@ def evidence_of(session: SessionView, claimed: m.Signed, auditors: Sequence[m.Si
         record=session.record.to_bytes(),
         definition=canonical_json(session.written.definition),
         portable=any(fact.startswith("portable=") for fact in facts),
+        frozen=tuple((vnode, state.sha256) for vnode, state in session.commits.frozen().items()),
     )
 
 

@@ -2214,7 +2214,7 @@ class MicrobatchRange(_message.Message):
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class Contribute(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority", "model_name")
+    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority", "model_name", "frozen")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -2225,6 +2225,7 @@ class Contribute(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     AUTHORITY_FIELD_NUMBER: _ClassVar[int]
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
+    FROZEN_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -2235,7 +2236,8 @@ class Contribute(_message.Message):
     token: str
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
     model_name: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ...) -> None: ...
+    frozen: _containers.RepeatedCompositeFieldContainer[StateRef]
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ..., frozen: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ...) -> None: ...
 
 class Weights(_message.Message):
     __slots__ = ("step", "version", "before", "slices")
