@@ -9,7 +9,6 @@ import io
 import json
 import lzma
 import struct
-import subprocess
 import sys
 import tarfile
 import tracemalloc
@@ -275,36 +274,20 @@ class TestRecords:
         assert said in str(caught.value)
 
     @pytest.mark.parametrize(
-        ("field", "speaker", "text"), [("messages", "role", "content"), ("conversations", "from", "value")]
+        "record",
+        [
+            {"id": 7, "messages": [{"role": "user", "content": "Hello"}]},
+            {"turns": [{"from": "human", "value": "Hello"}]},
+            {"Question": "Who?", "Answer": "We."},
+        ],
     )
-    @pytest.mark.parametrize("name", ["my chats.jsonl", "chats.jsonl.gz", "array.jsonl"])
-    def test_chats_are_named_with_a_command_that_makes_text_of_them(
-        self, tmp_path: Path, field: str, speaker: str, text: str, name: str
-    ) -> None:
-        parts = [{"type": "text", "text": "Wie heißt "}, {"type": "image"}, '"Mond"?']
-        chats: list[list[tuple[str, object]]] = [
-            [("user", parts), ("assistant", ...), ("assistant", "moon\n🌕")],
-            [("user", "Danke"), ("tool", None)],
-        ]
-        # A message that only calls a tool may lack the field.
-        records = [
-            {"id": 7, field: [{speaker: one} | ({} if said is ... else {text: said}) for one, said in chat]}
-            for chat in chats
-        ]
-        data = "\n\n".join(json.dumps(record, ensure_ascii=False) for record in records).encode()
-        data = json.dumps(records).encode() if name == "array.jsonl" else data
-        path = write(tmp_path / name, gzip.compress(data) if name.endswith("gz") else data)
-        for how in ({}, {"text_field": field}):
-            with pytest.raises(
-                InvalidData, match=rf"line 1: chat messages in the field '{field}', not a text"
-            ) as caught:
-                read(path, **how)
-        said, command = str(caught.value).split("\n")
-        (tmp_path / "here").mkdir()
-        subprocess.run(command, shell=True, check=True, cwd=tmp_path / "here")
-        (result,) = (tmp_path / "here").iterdir()
-        assert result.name in said
-        assert read(result) == ['user: Wie heißt "Mond"?\nassistant: \nassistant: moon\n🌕', "user: Danke\ntool: "]
+    @pytest.mark.parametrize("name", ["chats.jsonl", "chats.json"])
+    def test_examples_for_a_chat_model_are_not_text(self, tmp_path: Path, record: dict[str, object], name: str) -> None:
+        path = write(tmp_path / name, json.dumps([record]).encode())
+        with pytest.raises(
+            InvalidData, match=r"`dcnr train RELEASE --data FILE`, or `dcnr data add FILE --like RELEASE`"
+        ):
+            read(path)
 
     @pytest.mark.parametrize("read_bytes", [7, 11, 1 << 18])
     @pytest.mark.parametrize("indent", [None, 2])

@@ -1,14 +1,46 @@
-"""Reads the examples for a chat model from files, as a stream of conversations."""
+"""Reads the examples for a chat model from files, as a stream of conversations, and tells such files from plain text and numbers."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
-from itertools import islice
+from functools import lru_cache, partial
+from itertools import islice, pairwise
 from pathlib import Path
 
-from dcnr.data.text.documents import Corpus
-from dcnr.errors import InvalidData
+from dcnr.data.chat.fields import (
+    NoExample,
+    absent,
+    candidates,
+    chosen_names,
+    fields_of,
+    has_example,
+    is_message_list,
+    mentions_chat,
+    named,
+    plain,
+)
+from dcnr.data.chat.files import RecordFile, extension
+from dcnr.data.chat.forms import Message, messages_of, with_messages
+from dcnr.data.remote.splits import is_note
+from dcnr.data.tables.cells import BOOLEANS
+from dcnr.data.tables.dialect import is_number
+from dcnr.data.tables.series import MISSING_TEXTS
+from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
+from dcnr.errors import InvalidData, UsageError
+from dcnr.session.columns import spelled
+from dcnr.session.dataset import listed
+
+GLANCED_RECORDS = 20
+"""Number of records from which :func:`is_chat` decides."""
+NAMES_MOST = 1000
+"""Number of different field names that are remembered for the notes."""
+_EXTENSIONS = (*RECORDS, ".json", *SEPARATED, *PARQUET)
+_SURROGATES = re.compile("[\ud800-\udfff]+")
+_SENTENCE = re.compile(r"\w \w|\w\?|[^\x00-\u2fff]{4}")
+"""Matches in sentences, also of scripts without spaces, but not in most class labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,29 +60,151 @@ def read_conversations(
     invalid_utf8: str = "refuse",
     notes: MutableMapping[str, str] | None = None,
 ) -> Iterator[Conversation]:
-    """Yields the examples of files in order. Raises :class:`InvalidData` with the file and the line of a bad record.
+    """Yields the examples of files in order, also those without an answer. Only one record, of at most 16 MiB, is in memory.
 
-    ``columns`` maps ``messages``, ``prompt`` or ``completion`` to the files' names for them. ``invalid_utf8``: refuse or replace.
-    ``notes`` receives, by heading, what the user should know about how the files were read.
+    ``columns`` maps ``messages``, ``prompt``, ``completion``, ``system``, ``input`` or ``history`` to the files' names for them.
+    ``invalid_utf8``: refuse or replace. After the last example, ``notes`` has by heading what the user should know about how the
+    files were read. Raises :class:`InvalidData` with the file and the line of a bad record, and :class:`UsageError`.
     """
-    corpus = Corpus(paths, invalid_utf8=invalid_utf8)
-    for path in paths:
-        for line, record in corpus._json_lines(path, corpus._decoded(path)):
-            where = f"{path}, line {line}"
-            match record:
-                case {"messages": list(messages)}:
-                    yield Conversation(tuple(messages), where)
-                case dict() if columns.get("prompt", "prompt") in record:
-                    prompt = {"role": "user", "content": record[columns.get("prompt", "prompt")]}
-                    answer = {"role": "assistant", "content": record.get(columns.get("completion", "completion"), "")}
-                    yield Conversation((prompt, answer), where)
-                case _:
-                    raise InvalidData(f"{where}: expected messages, or a prompt and a completion")
+    chosen = chosen_names(columns)
+    fields_by_names = lru_cache(maxsize=64)(partial(fields_of, chosen=chosen))
+    files = _without_notes(paths)
+    remarks: dict[str, None] = {}
+    used: dict[str, str] = {}
+    seen: dict[str, None] = {}
+    replaced = 0
+    for path in files:
+        file = RecordFile(path, chosen, only_unicode=invalid_utf8 == "replace")
+        with closing(file.records()) as records:
+            for place, record in records:
+                if all(value in (None, "") for value in record.values()):
+                    continue
+                try:
+                    names = tuple(file.names or record)
+                    fields = fields_by_names(names)
+                    messages = messages_of(record, fields)
+                    replaced += sum(_repair(message, invalid_utf8) for message in messages)
+                except InvalidData as error:
+                    hint = _hint(record) if isinstance(error, NoExample) else ""
+                    raise InvalidData(f"{path}, {place}: {error}{hint}") from error
+                if len(seen) < NAMES_MOST:
+                    seen.update(dict.fromkeys(names))
+                    used.update({name: part for part, name in fields.items() if _counts(part, fields, record)})
+                if messages:
+                    yield Conversation(tuple(messages), f"{path}, {place}")
+        remarks.update(dict.fromkeys(file.remarks))
+    for part, name in chosen.items():
+        if seen and spelled(name, seen) not in seen:
+            raise InvalidData(f"{files[0]}: {absent(part, name, seen)}")
+    if notes is not None:
+        columns_read = [part if name == part else f"{part} from {name[:60]!r}" for name, part in used.items()]
+        unused = [name for name in seen if name and name not in used]
+        left_out = [named(unused)] if unused else []
+        left_out += [path.name for path in paths if len(files) < len(paths) and is_note(path.name)]
+        found = {
+            "read as": listed([*columns_read, *remarks]),
+            "left out": listed(left_out),
+            "replaced": f"{replaced:,} invalid sequences by U+FFFD" if replaced else "",
+        }
+        notes.update({heading: note for heading, note in found.items() if note})
+
+
+def _counts(part: str, fields: Mapping[str, str], record: Mapping[str, object]) -> bool:
+    """Whether a part of a record is used: messages take the place of a prompt and a completion beside them."""
+    return part in ("messages", "system") or not record.get(fields.get("messages", ""))
+
+
+def _hint(record: Mapping[str, object]) -> str:
+    """Returns further advice for a JSON record without the fields of an example."""
+    if is_message_list([record]):
+        return '. This is a single message: write each conversation as {"messages": [...]}'
+    return ""
+
+
+def _repair(message: Message, invalid_utf8: str) -> int:
+    """Replaces the lone surrogates of a message, which stand for invalid bytes or come from JSON escapes, and returns their number."""
+    if message["content"].isascii() or not (found := _SURROGATES.search(message["content"])):
+        return 0
+    if invalid_utf8 != "replace":
+        code = ord(found[0][0])
+        problem = f"{found[0][0]!a}, half of a pair of surrogates"
+        if 0xDC80 <= code <= 0xDCFF:
+            problem = f"the byte {code & 0xFF:#04x}, which is not UTF-8: save a file in an older encoding, such as Windows-1252, as UTF-8"
+        raise InvalidData(
+            f"found {problem}. Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD there"
+        )
+    message["content"], count = _SURROGATES.subn("\ufffd", message["content"])
+    return count
+
+
+def _without_notes(paths: Sequence[Path]) -> Sequence[Path]:
+    """Leaves out the README and the licence of a folder of examples."""
+    return [path for path in paths if not is_note(path.name)] or paths
 
 
 def is_chat(paths: Sequence[Path], columns: Mapping[str, str]) -> bool:
-    """Whether files hold examples for a chat model, not plain text or numbers. Only their beginning is read."""
-    try:
-        return any(islice(read_conversations(paths, columns), 1))
-    except InvalidData:
+    """Whether files hold examples for a chat model, not plain text or numbers. Only the beginning of the first file is read.
+
+    It is also true for sentences in columns with unknown names, for which :func:`read_conversations` says how to name them.
+    """
+    files = _without_notes(paths)
+    if not files or not all(extension(path) in (*_EXTENSIONS, ".txt") for path in files):
         return False
+    try:
+        chosen = chosen_names(columns)
+    except UsageError:
+        chosen = {}  # They may be a model's inputs. Otherwise, reading the examples reports them.
+    file = RecordFile(files[0], chosen, glance=True)
+    records: list[Mapping[str, object]] = []
+    with suppress(InvalidData, UsageError), closing(file.records()) as stream:  # The reader reports it.
+        records.extend(record for _, record in islice(stream, GLANCED_RECORDS))
+    if not records:
+        return has_example(file.names, chosen) or (extension(files[0]) != ".txt" and mentions_chat(file.beginning))
+    cells: dict[str, list[object]] = {}
+    for record in records:
+        for name, value in record.items():
+            cells.setdefault(name, []).extend([] if value in (None, "") else [value])
+    return _resemble_examples(cells, chosen, is_table=bool(file.names), only_known=extension(files[0]) == ".txt")
+
+
+def _resemble_examples(
+    cells: Mapping[str, Sequence[object]], chosen: Mapping[str, str], *, is_table: bool, only_known: bool
+) -> bool:
+    """Whether the first values of each column look like examples. ``only_known``: they must have the usual or the chosen names."""
+    parts = candidates(list(cells), chosen)
+    texts = {
+        name for name, values in cells.items() if any(isinstance(one, str) and not _is_value(one) for one in values)
+    }
+    sentences = {name for name in texts if any(_SENTENCE.search(str(one)[:200]) for one in cells[name])}
+    chats = {name for name, values in cells.items() if any(is_message_list(with_messages(one)) for one in values)}
+    prompts, answers = set(parts.get("prompt", ())), parts.get("completion", ())
+    # The table may be meant for a model of numbers, which leaves out columns of text.
+    has_features = is_table and any(
+        values and name not in {*texts, *chats, *answers} and not _is_index(values) for name, values in cells.items()
+    )
+    if any(
+        name in chats or (name in texts and str(cells[name][0]).startswith("[")) for name in parts.get("messages", ())
+    ):
+        return True
+    if answers and prompts & (sentences | chats if has_features else texts | chats):
+        return True
+    if chosen.keys() & {"messages", "prompt"}:
+        return bool(texts or chats or not is_table)
+    if only_known or any(plain(name) == "text" for name in texts):
+        return False
+    return (
+        bool(chats)
+        or (len(texts) > 1 and bool(sentences) and not has_features)
+        or (not is_table and has_example(list(cells), chosen))
+    )
+
+
+def _is_value(cell: str) -> bool:
+    """Whether a table of numbers may have this cell."""
+    return is_number(cell.replace(",", ".")) or cell.strip().lower() in (*BOOLEANS, *MISSING_TEXTS)
+
+
+def _is_index(values: Sequence[object]) -> bool:
+    """Whether a column counts the rows."""
+    numbers = [int(one) for one in map(str, values) if one.isdecimal() and len(one) < 20]
+    return len(numbers) == len(values) and all(one < following for one, following in pairwise(numbers))

@@ -48,7 +48,7 @@ def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Spli
     kinds = {kind_of(PurePosixPath(name)) for name in data}
     if len(names) < 2 or not any(kinds <= together for together in _TOGETHER):
         return None
-    if kinds == {"text"} and len(data) < sum(not _is_note(name) for name in names):
+    if kinds == {"text"} and len(data) < sum(not is_note(name) for name in names):
         return None  # Other files may be text, too.
     described = any(PurePosixPath(name).name in _DESCRIPTIONS for name in names)
     by_split: dict[str, list[str]] = {}
@@ -95,10 +95,11 @@ def _split_of(path: PurePosixPath) -> tuple[str, str]:
 
 def _is_data(name: str) -> bool:
     path = PurePosixPath(name.lower())
-    return is_data(path) and not _is_note(name)
+    return is_data(path) and not is_note(name)
 
 
-def _is_note(name: str) -> bool:
+def is_note(name: str) -> bool:
+    """Whether a file beside a dataset's files describes them, as a README does."""
     path = PurePosixPath(name.lower())
     return path.name in _DESCRIPTIONS or (path.stem in _NOTES and kind_of(path) == "text")
 

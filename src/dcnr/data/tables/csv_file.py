@@ -19,6 +19,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dcnr.data.chat.fields import refuse_as_numbers
 from dcnr.data.tables.advice import numbering
 from dcnr.data.tables.cells import Cells, Labels
 from dcnr.data.tables.combined import sources
@@ -284,6 +285,7 @@ def _contents(
         # The first row has become the names, and text would be left out without a reason.
         raise _unnamed(path, dialect)
     if not series:
+        refuse_as_numbers(path, text)
         for column in numeric:
             column.check(missing_allowed=False)
     return Contents(

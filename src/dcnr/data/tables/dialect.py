@@ -5,13 +5,15 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from dcnr.data.tables.encoding import UTF8, WINDOWS, encoding_of
+from dcnr.data.tables.encoding import UTF8, WINDOWS, encoding_of, open_text
 from dcnr.data.tables.series import composed
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
@@ -87,13 +89,33 @@ class Dialect:
 
 def dialect_of(path: Path) -> Dialect:
     """Detect the dialect of a file. Raises :class:`InvalidData` if it is empty or no csv, and :class:`UnicodeDecodeError`."""
-    encoding = _encoding(path)
-    with path.open(newline="", encoding=encoding) as file:
-        lines = [line for line in (file.readline(LINE_CHARACTERS_MOST) for _ in range(LINES)) if line]
-    if any(len(line) == LINE_CHARACTERS_MOST for line in lines):
-        raise InvalidData(
-            f"{path}: found a line of {LINE_CHARACTERS_MOST:,} characters or more, expected rows of a table"
-        )
+    with path.open("rb") as file:
+        start = file.read(256)
+    refuse_other_kinds(path, start)
+    return dialect_in(path, encoding_of(path, start))
+
+
+def lines_of(path: Path, encoding: str) -> Generator[str]:
+    """Yields the lines of a file, compressed or not, as :func:`open_text` reads them. Raises :class:`InvalidData` for a very long one."""
+    with open_text(path, encoding) as file:
+        for number, line in enumerate(iter(partial(file.readline, LINE_CHARACTERS_MOST), ""), 1):
+            if len(line) == LINE_CHARACTERS_MOST:
+                raise InvalidData(
+                    f"{path}: found a line of {LINE_CHARACTERS_MOST:,} characters or more, expected rows of a table (line {number})"
+                )
+            yield line
+
+
+def dialect_in(path: Path, encoding: str, is_header: Callable[[Sequence[str]], bool] | None = None) -> Dialect:
+    """Detect the dialect of a file in a known encoding. Raises as :func:`dialect_of`.
+
+    ``is_header`` recognizes expected column names. The first row that has them decides the separator, and the rows above it are titles.
+    """
+    with closing(lines_of(path, encoding)) as file:
+        lines, size = [], 0
+        while size < LINE_CHARACTERS_MOST and len(lines) < LINES and (line := next(file, "")):
+            lines.append(line)
+            size += len(line)
     declared = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
     separators = declared[1] if declared else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
     skipped = 1 if declared else 0
@@ -102,21 +124,28 @@ def dialect_of(path: Path) -> Dialect:
     rows = tried[separator]
     if not rows:
         raise InvalidData(f"{path}: line 1: found '', expected the columns' names, each once")
-    _refuse_quoted_lines(path, rows)
-    titles = _titles(rows)
-    line, header = rows[titles]
+    headers = [
+        (row[0], -len(row[1]), one != separator, one, number)
+        for one in separators
+        for number, row in enumerate(tried[one][:TITLES_MOST])
+        if is_header and is_header(row[1])
+    ]
+    if headers:
+        *_, separator, titles = min(headers)
+    else:
+        _refuse_quoted_lines(path, rows)
+        titles = _titles(rows)
+    last, header = tried[separator][titles]
     return Dialect(
-        encoding=encoding, separator=separator, header=tuple(map(composed, header)), lines=line + skipped, titles=titles
+        encoding=encoding, separator=separator, header=tuple(map(composed, header)), lines=last + skipped, titles=titles
     )
 
 
-def _encoding(path: Path) -> str:
-    with path.open("rb") as file:
-        start = file.read(256)
+def refuse_other_kinds(path: Path, start: bytes) -> None:
+    """Raises :class:`InvalidData` if a file that begins with ``start`` has a known format other than csv."""
     for begin, advice in _OTHER_KINDS.items():
         if start.startswith(begin) or start.lstrip().lower().startswith(begin):
             raise InvalidData(f"{path}: not a csv but {advice}")
-    return encoding_of(path, start)
 
 
 Row = tuple[int, list[str]]
@@ -139,7 +168,7 @@ def quotes_are_text(path: Path, dialect: Dialect) -> bool:
     """Whether quotation marks in a tab- or bar-separated file are plain text: read that way, every line is a complete row."""
     if not dialect.quoted or dialect.separator not in UNQUOTED or len(dialect.header) == 1:
         return False
-    with path.open(newline="", encoding=dialect.encoding) as file:
+    with closing(lines_of(path, dialect.encoding)) as file:
         *_, header = islice(file, dialect.lines)
         separators = len(dialect.header) - 1
         return '"' not in header and all(line.count(dialect.separator) == separators for line in file if line.strip())

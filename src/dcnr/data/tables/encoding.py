@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import codecs
+import io
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import lru_cache, partial
 from pathlib import Path
 
+from dcnr.data.compressed import decompressed
 from dcnr.errors import InvalidData
 
 UTF8, WINDOWS = "utf-8-sig", "cp1252"
@@ -26,8 +30,8 @@ _WESTERN_RUN_MOST = 3
 """Longest plausible run of non-ASCII bytes in Western text. Words of other scripts consist of nothing else."""
 
 
-def encoding_of(path: Path, start: bytes) -> str:
-    """The name of the codec for a file that begins with ``start``. Raises :class:`InvalidData` if no supported one is plausible."""
+def wide_encoding(start: bytes) -> str:
+    """The name of the codec for a file that begins with ``start``, if it is in UTF-16 or UTF-32; otherwise ''."""
     for mark, encoding in MARKS:
         if start.startswith(mark):
             return encoding
@@ -36,10 +40,25 @@ def encoding_of(path: Path, start: bytes) -> str:
         return "utf-16-le"
     if start[::2].count(0) > len(start) / 4 and not start[1::2].count(0):
         return "utf-16-be"
+    return ""
+
+
+def encoding_of(path: Path, start: bytes) -> str:
+    """The name of the codec for a file that begins with ``start``. Raises :class:`InvalidData` if no supported one is plausible."""
+    if encoding := wide_encoding(start):
+        return encoding
     status = path.stat()
     if status.st_size <= READ_BYTES:  # It could be rewritten within the resolution of its time stamp.
         return _scan(path)
     return _scan_once(path, (status.st_ino, status.st_size, status.st_ctime_ns))
+
+
+@contextmanager
+def open_text(path: Path, encoding: str) -> Iterator[io.TextIOWrapper]:
+    """Opens a file, compressed or not, with universal newlines. Bytes that are not UTF-8 are read as lone surrogates."""
+    errors = "surrogateescape" if encoding == UTF8 else "strict"
+    with decompressed(path.open("rb")) as file, io.TextIOWrapper(file, encoding, errors) as text:
+        yield text
 
 
 @lru_cache(maxsize=1024)
@@ -65,7 +84,7 @@ def _scan(path: Path) -> str:
 def _first_invalid(path: Path) -> tuple[int, int] | None:
     """Line and value of the first byte that is not valid UTF-8."""
     line, data = 1, b""
-    with path.open("rb") as file:
+    with decompressed(path.open("rb")) as file:
         while data := data + (more := file.read(READ_BYTES)):
             try:
                 _, used = codecs.utf_8_decode(data, "strict", not more)
@@ -78,7 +97,7 @@ def _first_invalid(path: Path) -> tuple[int, int] | None:
 def _may_be_windows(path: Path) -> bool:
     """Whether a file that is not UTF-8 is plausible in Windows-1252, unlike damaged UTF-8, text in other scripts and binary data."""
     western = other = 0
-    with path.open("rb") as file:
+    with decompressed(path.open("rb")) as file:
         for data in iter(partial(file.read, READ_BYTES), b""):
             if len(data.translate(None, _NOT_WINDOWS)) < len(data):
                 return False

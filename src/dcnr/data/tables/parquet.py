@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dcnr.data.chat.fields import refuse_as_numbers
 from dcnr.data.tables.advice import change, numbering
 from dcnr.data.tables.cells import Labels
 from dcnr.data.tables.series import MISSING_REMEDY, Contents, Series, TableOptions, composed
@@ -61,6 +62,7 @@ def read_parquet(path: Path, options: TableOptions) -> Contents:
                 column = _from_decimal(path, name, column, name in options.dtypes, pyarrow)
             series[name] = _series(path, name, column, options.missing != "refuse", pyarrow)
     if text and not series:
+        refuse_as_numbers(path, text)
         name = next(iter(text))
         remedy = change(text[name]) or numbering(name)
         raise InvalidData(

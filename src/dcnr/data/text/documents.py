@@ -2,31 +2,22 @@
 
 from __future__ import annotations
 
-import bz2
 import codecs
-import gzip
 import json
-import lzma
 import re
-import sys
-import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from itertools import chain
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
-from zstandard import ZstdError
-
-from dcnr.data.text import json_array
-from dcnr.data.text.chats import chat_advice
+from dcnr.data.chat.fields import ADVICE, has_chat, mentions_chat
+from dcnr.data.compressed import DAMAGED, decompressed
+from dcnr.data.text import json_records, parquet_records
 from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
-from dcnr.data.text.zstd_reader import ZstdReader
 from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.file_encoding import MARKS
-from dcnr.model.invisible import name_at
 from dcnr.session.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
@@ -34,9 +25,6 @@ PIECE_CHARACTERS = 1 << 16
 READ_BYTES = 1 << 18
 RECORD_BYTES_MOST = 160 << 20
 """Memory limit for one line of a JSON Lines file; its parsed text takes as much again. A character takes 1 to 4 bytes."""
-BATCH_RECORDS = 256
-BATCH_BYTES = 8 << 20
-"""Bytes read from a parquet file at a time, if its records are of similar lengths."""
 COUNTED_BYTES = 64 << 20
 """Bytes of a file, from its first invalid sequence on, in which invalid sequences are counted for the error message."""
 MOSTLY_INVALID = 0.3
@@ -47,15 +35,6 @@ _CONVERT = (
 )
 _REPLACE = "Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD in the place of invalid sequences"
 TEXT_FIELD = "text"
-_DECOMPRESSORS: dict[bytes, Callable[..., Any]] = {
-    rb"\x1f\x8b": gzip.open,
-    rb"BZh": bz2.open,
-    rb"\xfd7zXZ\0": lzma.open,
-    # A data frame or a skippable frame (RFC 8878), which some programs write first.
-    rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18": ZstdReader,
-}
-"""Readers of compressed files, by the pattern of their magic number."""
-_DAMAGED = (OSError, EOFError, zlib.error, lzma.LZMAError, ZstdError, ValueError)
 _DECODERS: dict[str, Callable[[bytes, str, bool], tuple[str, int]]] = {
     "utf-8": codecs.utf_8_decode,
     "utf-16-le": codecs.utf_16_le_decode,
@@ -170,6 +149,8 @@ class Corpus:
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
         resembles, remedy = structure(beginning)
+        if resembles and mentions_chat(beginning):
+            remedy = f"{remedy}. {ADVICE}"
         if resembles and path.suffix.lower() in DATA:
             raise InvalidData(f"{path}: {resembles}: {remedy}")
         self.looks_like = resembles and f"{resembles}, but is read as text; if that is not what you want, {remedy}"
@@ -204,12 +185,8 @@ class Corpus:
 
     def _records(self, path: Path) -> Generator[Chunk]:
         """Yields the documents of a JSON Lines file, or of a JSON array, which people give the same extension."""
-        texts = self._decoded(path)
-        first = next(texts).removeprefix("\ufeff")
-        is_array, parts = bool(json_array.BEGINNING.match(first)), chain((first,), texts)
-        records = json_array.elements(path, parts, RECORD_BYTES_MOST) if is_array else self._json_lines(path, parts)
         requested_field = self.text_field or TEXT_FIELD
-        for number, record in records:
+        for number, record in json_records.records(path, self._decoded(path), RECORD_BYTES_MOST):
             where = f"{path}: line {number}"
             if not isinstance(record, dict):
                 excerpt = json.dumps(record, ensure_ascii=False)[:40]
@@ -217,65 +194,24 @@ class Corpus:
                     f"{where}: found {excerpt!r}, expected a JSON object with a field {requested_field!r}"
                 )
             field = spelled(requested_field, record)
-            if not isinstance(record.get(field), str) and (advice := chat_advice(path, record, field, is_array)):
-                raise InvalidData(f"{where}: {advice}")
+            if not isinstance(record.get(field), str) and has_chat(record):
+                raise InvalidData(f"{where}: found an example for a chat model, expected a text. {ADVICE}")
             if field not in record:
                 raise InvalidData(f"{where}: {_no_field(field, list(record))}; tables are read from csv and parquet")
             yield from self._of_record(where, field, record[field])
 
-    def _json_lines(self, path: Path, texts: Iterable[str]) -> Iterator[tuple[int, object]]:
-        """Yields the line number and the parsed JSON value of each non-empty line."""
-        for number, line in enumerate(self._lines(path, texts), 1):
-            if not line.strip():
-                continue
-            try:
-                record = json.loads(line)
-            except (ValueError, RecursionError) as error:
-                excerpt = name_at(line, getattr(error, "pos", len(line))) or repr(line[:40])
-                reason = "`jq -c . FILE` writes each record on one line" if line.strip() == "{" else error
-                raise InvalidData(
-                    f"{path}: line {number}: found {excerpt}, expected one JSON object a line: {reason}"
-                ) from error
-            yield number, record
-
-    def _lines(self, path: Path, texts: Iterable[str]) -> Iterator[str]:
-        line = ""
-        for text in texts:
-            first, *others = text.split("\n")
-            line += first  # Python extends it in place.
-            if sys.getsizeof(line) > RECORD_BYTES_MOST:
-                raise InvalidData(f"{path}: found a line of {len(line):,} characters or more: divide it")
-            if others:
-                yield line
-                yield from others[:-1]
-                line = others[-1]
-        yield line
-
     def _parquet(self, path: Path) -> Generator[Chunk]:
-        try:
-            import pyarrow
-            from pyarrow import parquet
-        except ImportError as error:
-            raise UsageError(f"{path}: parquet needs pyarrow: pip install 'dcnr[parquet]'") from error
         begun, size = self.read_bytes, path.stat().st_size
-        try:
-            # Without a buffer, a whole row group would be in memory.
-            with parquet.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as table:
-                field = spelled(self.text_field or TEXT_FIELD, table.schema_arrow.names)
-                if field not in table.schema_arrow.names:
-                    raise InvalidData(f"{path}: {_no_field(field, table.schema_arrow.names)}")
-                row, rows = 0, table.metadata.num_rows
-                for group in range(table.num_row_groups):
-                    stored = table.metadata.row_group(group)
-                    # Records can be complete books.
-                    count = max(1, min(BATCH_RECORDS, BATCH_BYTES * stored.num_rows // max(1, stored.total_byte_size)))
-                    for batch in table.iter_batches(batch_size=count, row_groups=[group], columns=[field]):
-                        for value in batch.column(0):
-                            row += 1
-                            yield from self._of_record(f"{path}: row {row}", field, value.as_py())
-                        self.read_bytes = begun + size * row // rows
-        except (pyarrow.ArrowException, OSError) as error:
-            raise InvalidData(f"{path}: cannot be read: {error}") from error
+        with parquet_records.opened(path) as table:
+            field = spelled(self.text_field or TEXT_FIELD, table.schema_arrow.names)
+            if field not in table.schema_arrow.names:
+                raise InvalidData(f"{path}: {_no_field(field, table.schema_arrow.names)}")
+            row = 0
+            for batch in parquet_records.batches(table, [field]):
+                for value in batch.column(0):
+                    row += 1
+                    yield from self._of_record(f"{path}: row {row}", field, value.as_py())
+                self.read_bytes = begun + size * row // table.metadata.num_rows
 
     def _of_record(self, where: str, field: str, text: object) -> Iterator[Chunk]:
         if text is None:
@@ -315,18 +251,14 @@ def _opened(path: Path) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
         raw = path.open("rb")
     except OSError as error:
         raise Unreadable(f"{path}: cannot be read: {error.strerror or error}", path) from error
-    with raw:
-        begin = raw.read(6)
-        raw.seek(0)
-        opener = next((opener for magic, opener in _DECOMPRESSORS.items() if re.match(magic, begin)), None)
-        with opener(raw) if opener else raw as file:
-            yield file, raw
+    with decompressed(raw) as file:
+        yield file, raw
 
 
 def _read(path: Path, file: IO[bytes], size: int) -> bytes:
     try:
         return file.read(size)
-    except _DAMAGED as error:
+    except DAMAGED as error:
         raise Unreadable(f"{path}: cannot be read, it may be incomplete: {error}", path) from error
 
 
