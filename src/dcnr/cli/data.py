@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Annotated, Any
 
 import typer
@@ -30,6 +31,7 @@ app = typer.Typer(
     {
         "Dataset": "name split like data_from",
         "Text": "tokenizer text_field invalid_utf8 lossy skip_unreadable dask",
+        "Chats": "context",
         "Tables and arrays": "only without column classes dtype missing copy",
     }
 )
@@ -46,8 +48,13 @@ def add(
         str, typer.Option(help="For text: bpe:N (trained on the text), bytes, or a tokenizer file.")
     ] = "bpe:4096",
     split: Annotated[
-        float, typer.Option(min=0.0, max=0.9, help="Share of the data that is held out for validation.")
-    ] = 0.05,
+        float | None,
+        typer.Option(
+            min=0.0,
+            max=0.9,
+            help="Share of the data that is held out for validation. Default: 0.05, of chats at most 500 examples.",
+        ),
+    ] = None,
     invalid_utf8: Annotated[
         str, typer.Option("--invalid-utf8", help="Invalid UTF-8 in text: refuse, or replace (by U+FFFD).")
     ] = "refuse",
@@ -72,7 +79,8 @@ def add(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="Combine columns into one: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            help="Combine columns into one: x=a..d means a, d and all between them, x=a,b these two. For chats, name a "
+            "part: prompt=Frage, completion=Antwort. Repeatable.",
         ),
     ] = None,
     text_field: Annotated[
@@ -93,9 +101,13 @@ def add(
         str,
         typer.Option(
             metavar="SESSION|RELEASE",
-            help="Use the tokenizer and the class indices of this session or release, for `dcnr train --init-from`.",
+            help="Use the tokenizer, the chat template and the class indices of this session or release, to train it further.",
         ),
     ] = "",
+    context: Annotated[
+        int | None,
+        typer.Option(min=1, help="Leave out examples with more tokens. Default: the length that the model declares."),
+    ] = None,
     data_from: DataFromOption = "",
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -125,6 +137,7 @@ def add(
         "skip_unreadable": skip_unreadable,
         "dask": dask,
         "copy": copy,
+        "context": context or 0,
     }
     check_reading(paths, ReadOptions(**choices))
     with open_client(network, data_from) as net, progress_bar() as progress:
@@ -181,6 +194,11 @@ def _facts(dataset: str, data: bytes) -> dict[str, Any]:
             "tokenizer": manifest.tokenizer.kind,
             "vocab": manifest.tokenizer.vocab,
             "tokenizer_sha256": manifest.tokenizer.sha256,
+        }
+    if manifest.chat is not None:
+        facts["chat"] = asdict(manifest.chat)
+    if manifest.kind == "text":
+        facts |= {
             "source_bytes": manifest.source_bytes,
             "replaced": manifest.replaced,
             "text_sha256": manifest.text_sha256,
@@ -228,8 +246,12 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show the columns, splits and tokenizer of a dataset."""
+    from dcnr.session.chat import counts
+    from dcnr.session.dataset import Manifest
+
     with open_client(network) as net:
-        facts = _facts(*net.dataset(name))
+        dataset, manifest = net.dataset(name)
+    facts = _facts(dataset, manifest)
     if json:
         print_json(facts)
         return
@@ -245,11 +267,12 @@ def show(
         others = len(facts["from"]) - 1
         fields["rows are at"] = facts["from"][0] + (f" and {others:,} other files" if others else "")
     if "tokenizer" in facts:
+        fields["tokenizer"] = f"{facts['tokenizer']}, {facts['vocab']:,} tokens, sha256 {facts['tokenizer_sha256']}"
+    if "text_sha256" in facts:
         replaced = f", {facts['replaced']:,} invalid sequences replaced" if facts["replaced"] else ""
-        fields |= {
-            "tokenizer": f"{facts['tokenizer']}, {facts['vocab']:,} tokens, sha256 {facts['tokenizer_sha256']}",
-            "text": f"{size(facts['source_bytes'])}{replaced}, sha256 {facts['text_sha256']}",
-        }
+        fields["text"] = f"{size(facts['source_bytes'])}{replaced}, sha256 {facts['text_sha256']}"
+    if "chat" in facts:
+        fields |= {"chat template": f"sha256 {facts['chat']['template']}", **counts(Manifest.from_bytes(manifest))}
     print_fields(fields)
     rows = [(c["name"], c["dtype"], ", ".join(map(str, c["shape"])) or "one number") for c in facts["columns"]]
     hidden = len(rows) - SHOWN_COLUMNS

@@ -313,6 +313,7 @@ class Client(Blocking[AsyncClient]):
         return Weights(self._loop.run(self._wrapped.weights(name)), self._loop)
 
     add_data = waits(AsyncClient.add_data)
+    chat_examples = iterates(AsyncClient.chat_examples)
     dataset = waits(AsyncClient.dataset)
     datasets = waits(AsyncClient.datasets)
     delete_data = waits(AsyncClient.delete_data)

@@ -4,28 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dcnr.client import numbering
+from dcnr.client.chat_examples import examples_in
 from dcnr.client.fitting import DataFitter, as_names, is_files, prepare, upload
 from dcnr.client.ports import DataSource, Model, Progress, ReadOptions, Understood
 from dcnr.client.releases import ReleaseRequests
 from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
 from dcnr.client.train_options import TrainOptions
-from dcnr.errors import InvalidNetwork, NoCapacity, UnknownName, UsageError
+from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.runtime.keywords import method_of
+from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.columns import Wanted
+from dcnr.session.columns import Choice, Wanted
 from dcnr.session.dataset import Manifest
-from dcnr.session.fit import context_of
+from dcnr.session.fit import context_of, fitted
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import check_name
 
@@ -110,6 +112,7 @@ class AsyncClient(ReleaseRequests):
         dask: str = "",
         copy: bool = False,
         like: str = "",
+        context: int = 0,
         on_progress: Progress | None = None,
         on_understood: Callable[[Understood], None] | None = None,
     ) -> DatasetId:
@@ -127,6 +130,9 @@ class AsyncClient(ReleaseRequests):
         ``dask``: the address of a Dask scheduler whose workers encode text; the dataset is the same. ``copy``: copy the rows of
         tables on other servers, which otherwise stay there if the orchestrator can read them. ``like``: a session or release whose tokenizer
         and class numbers are used, so that ``train(init_from=...)`` can go on with its weights. New labels come after the known ones.
+
+        Chat examples (files, or a list of dicts) need ``like``, whose chat template they go through. ``columns`` names their parts, as in
+        ``{"prompt": "Frage"}``. Examples of more than ``context`` tokens are left out; 0 = the length that the model declares.
 
         ``on_progress`` is called with what is being done, the bytes that are done, and all bytes (0 = not known).
         ``on_understood`` is called before the upload with what was found in the data.
@@ -147,15 +153,53 @@ class AsyncClient(ReleaseRequests):
             skip_unreadable=skip_unreadable,
             dask=dask,
             copy=copy,
+            context=context,
         )
         if like:
             if tokenizer != TOKENIZER:
                 raise UsageError(f"tokenizer must be left out: that of session {like!r} is used", argument="tokenizer")
             reading = await numbering.like(self, like, reading)
         prepared = await prepare(self._toolkit, source, reading, on_progress)
+        if context and Manifest.from_bytes(prepared.manifest).chat is None:
+            raise UsageError(
+                "context only applies to chat examples: for text, give it when you train", argument="context"
+            )
         if on_understood is not None:
             on_understood(prepared.understood)
         return await upload(self.data, prepared, on_progress)
+
+    async def chat_examples(
+        self,
+        data: DataSource,
+        like: str,
+        *,
+        columns: Wanted | None = None,
+        context: int = 0,
+        on_progress: Progress | None = None,
+        on_understood: Callable[[Understood], None] | None = None,
+    ) -> AsyncGenerator[Example]:
+        """Yield the tokens and the loss mask of chat examples, as the session or release ``like`` reads them. Nothing is uploaded.
+
+        ``data``: files or a list of dicts, of which all examples are read (see :meth:`add_data`), or a stored chat dataset, of which the
+        validation split is. Raises :class:`InvalidData` for other data, and for a dataset with another tokenizer or chat template.
+        """
+        objects = None
+        if isinstance(data, str) and not is_files(data):
+            manifest = Manifest.from_bytes((await self.dataset(data))[1])
+        else:
+            reading = await numbering.like(self, like, ReadOptions(split=0.0, columns=columns or {}, context=context))
+            prepared = await prepare(self._toolkit, data, reading, on_progress)
+            if on_understood is not None:
+                on_understood(prepared.understood)
+            manifest, objects = Manifest.from_bytes(prepared.manifest), prepared.objects
+        if manifest.chat is None:
+            raise InvalidData(f"{manifest.name!r} has no chat examples: expected messages, or prompts and completions")
+        if objects is None:
+            learned = await numbering.learned(self, like)
+            numbering.checked(learned, learned.definition, Choice(columns=(), remarks=()), manifest)
+        for split in ("validation",) if objects is None else ("train", "validation"):
+            async for example in examples_in(self, manifest, split, objects):
+                yield example
 
     @method_of(TrainOptions)
     async def train(self, options: TrainOptions) -> AsyncRun:
@@ -188,7 +232,7 @@ class AsyncClient(ReleaseRequests):
             dataset, choice = await fitter.stored(data)
         else:
             dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
-        recipe = replace(recipe, columns=choice.columns)
+        recipe = fitted(replace(recipe, columns=choice.columns), Manifest.from_bytes((await self.dataset(dataset))[1]))
         if options.epochs is not None:
             recipe = await self._with_epochs(recipe, options.epochs, network, dataset, notify)
         run = await self._create_awaiting_pnodes(

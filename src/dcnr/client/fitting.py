@@ -6,11 +6,11 @@ import asyncio
 import glob
 import logging
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from dcnr.client import numbering
+from dcnr.client import chat_examples, numbering
 from dcnr.client.background import in_background
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
@@ -23,7 +23,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
 from dcnr.session.columns import Choice, applied, made_of_several
 from dcnr.session.dataset import Column, Manifest, listed
-from dcnr.session.fit import columns_for, context_of, conversions
+from dcnr.session.fit import columns_for, context_of, conversions, fitted
 from dcnr.session.numbering import Learned
 from dcnr.session.recipe import Recipe
 
@@ -44,6 +44,8 @@ class DataFitter:
     options: TrainOptions
     learned: Learned | None
     """Tokenizer and class numbers of the initial weights, if these come from a session or a release."""
+    completed: Callable[[Recipe, Manifest], Recipe] = fitted
+    """Returns the recipe with what depends on the dataset. The result is checked against new data before they are uploaded."""
 
     async def added(self, toolkit: Toolkit, source: DataSource, definition: Definition) -> tuple[DatasetId, Choice]:
         """Prepare a new session's files or arrays, and upload them if they fit the model, whose registered form is ``definition``."""
@@ -55,17 +57,21 @@ class DataFitter:
             tokenizer=options.tokenizer or f"bpe:{max(_vocabulary(definition), BYTE_TOKENS)}",
             named=(*(entry.column for entry in read.inputs), *(cost.target for cost in read.costs)),
             columns=made,
+            chat_columns=columns,
+            context=self.recipe.context,
             classes=classes,
             skip_unreadable=options.skip_unreadable,
         )
         if self.learned is not None:
             tokenized = options.tokenizer is not None
             reading = await numbering.numbered(self.client, self.learned, reading, columns, tokenized=tokenized)
-        prepared = await prepare(toolkit, source, reading, options.on_progress)
-        for name, meaning in prepared.understood.items():
-            if name in REMARKS or (classes and name.startswith("classes of ")):
-                options.told(f"{name}: {meaning}")
+        prepared = await prepare(toolkit, source, numbering.with_limit(reading, definition), options.on_progress)
         manifest = Manifest.from_bytes(prepared.manifest)
+        for name, meaning in prepared.understood.items():
+            if name in REMARKS or (classes and name.startswith("classes of ")) or (manifest.chat and name != "kind"):
+                options.told(f"{name}: {meaning}")
+        if manifest.chat is not None:
+            mapping = {}  # The user's choices were for reading the files.
         if options.tokenizer is not None and manifest.tokenizer is None:
             raise UsageError("tokenizer must be left out: the data are columns, not text", argument="tokenizer")
         if manifest.tokenizer is not None:
@@ -86,8 +92,8 @@ class DataFitter:
                 options.told(f"read as: {_needed(changed)}, as the model needs it")
             manifest = Manifest.from_bytes(prepared.manifest)
         if definition.costs:
-            context_of(analysed, manifest, replace(self.recipe, columns=choice.columns))
-            if manifest.kind == "columns":
+            context_of(analysed, manifest, self._recipe(choice, manifest))
+            if manifest.tokenizer is None:
                 await asyncio.to_thread(check_values, analysed, choice.columns, manifest, prepared.objects)
         choice = self._checked(choice, manifest)
         return await upload(self.client.data, prepared, options.on_progress), choice
@@ -110,7 +116,7 @@ class DataFitter:
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
         mapping = {name: given if isinstance(given, str) else ",".join(given) for name, given in columns.items()}
         manifest = Manifest.from_bytes(data)
-        copied = manifest.kind == "columns" and manifest.origin is None
+        copied = manifest.tokenizer is None and manifest.origin is None
         choice = self._checked(columns_for(self.written, manifest, mapping, convertible=copied), manifest)
         dtypes = {column.name: column.dtype for column in manifest.stored}
         needs = conversions(analyse(self.written), manifest.stored, choice.columns) if copied else {}
@@ -123,15 +129,21 @@ class DataFitter:
             name = f"{manifest.name[:80]} for {self.written.name[:80]}, from {dataset[:12]}"
             plan = planned(manifest, needs, name)
             if self.written.costs:
-                context_of(analyse(self.written), plan, replace(self.recipe, columns=choice.columns))
+                context_of(analyse(self.written), plan, self._recipe(choice, plan))
             copy = await existing(self.client.data, plan)
             dataset = copy or await converted(self.client.data, manifest, plan, options.on_progress)
             new = "" if copy else "new "
             options.told(f"read as: {_needed(needs)}, as the model needs it, in the {new}dataset {name!r}")
+        if manifest.chat is not None:
+            for name, meaning in (await chat_examples.summary(self.client, manifest)).items():
+                options.told(f"{name}: {meaning}")
         return dataset, choice
 
+    def _recipe(self, choice: Choice, manifest: Manifest) -> Recipe:
+        return self.completed(replace(self.recipe, columns=choice.columns), manifest)
+
     def _checked(self, choice: Choice, manifest: Manifest) -> Choice:
-        return choice if self.learned is None else numbering.checked(self.learned, self.written, choice, manifest)
+        return numbering.checked(self.learned, self.written, choice, manifest)
 
 
 def as_names(given: str | Sequence[str]) -> tuple[str, ...]:

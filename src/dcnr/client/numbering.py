@@ -7,10 +7,13 @@ from dataclasses import replace
 from dcnr.client.ports import ReadOptions
 from dcnr.client.requests import Requests
 from dcnr.errors import CorruptObject, NotFound, UnknownName
+from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
+from dcnr.model.positions import positions
 from dcnr.session.columns import Choice, Wanted
 from dcnr.session.dataset import Manifest, tokenizer_key
-from dcnr.session.numbering import Learned, check_numbers
+from dcnr.session.fit import declared_length, sized
+from dcnr.session.numbering import Learned, check_numbers, check_template
 from dcnr.session.record import Record
 
 
@@ -27,6 +30,7 @@ async def learned(client: Requests, name: str) -> Learned:
             kind="release",
             tokenizer=release.reads,
             generation=release.generation,
+            release=release,
             columns=release.columns,
             definition=(await client.network(release.network))[1],
             manifest=await _manifest(client, release.dataset),
@@ -36,6 +40,7 @@ async def learned(client: Requests, name: str) -> Learned:
         name=name,
         tokenizer=record.tokenizer,
         generation={} if base is None else base.generation,
+        release=base,
         columns=record.recipe.columns,
         definition=(await client.network(record.network))[1],
         manifest=await _manifest(client, record.dataset),
@@ -56,7 +61,13 @@ async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions
         raise NotFound(
             f"the dataset of {source} was deleted, and the numbers of its classes with it: add the same files again"
         )
-    return await numbered(client, source, reading, reading.columns)
+    return with_limit(await numbered(client, source, reading, reading.columns), source.definition)
+
+
+def with_limit(reading: ReadOptions, definition: Definition) -> ReadOptions:
+    """Returns ``reading`` with a model's length limits for chat examples. Raises :class:`InvalidNetwork` if its ``context`` is too long."""
+    network = sized(analyse(definition), reading.context)
+    return replace(reading, context=declared_length(network.definition), positions=positions(network))
 
 
 async def numbered(
@@ -67,10 +78,13 @@ async def numbered(
     if tokenized or not source.tokenizer:
         return reading
     data = await client.data.get_dataset_object(tokenizer_key(source.tokenizer))
-    return replace(reading, tokenizer=f"of {source}", tokenizer_data=data, generation=source.generation)
+    return replace(
+        reading, tokenizer=f"of {source}", tokenizer_data=data, generation=source.generation, release=source.release
+    )
 
 
-def checked(source: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
-    """Checks that a dataset numbers tokens and classes as the initial weights (``source``) do. Returns ``choice`` with any warnings."""
-    remarks = check_numbers(source, definition, choice.columns, manifest)
-    return replace(choice, remarks=(*choice.remarks, *remarks))
+def checked(source: Learned | None, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
+    """Checks a dataset's tokens, classes and chat template against those of the initial weights (``source``), if there are any. Returns
+    ``choice`` with any warnings."""
+    remarks = [] if source is None else check_numbers(source, definition, choice.columns, manifest)
+    return replace(choice, remarks=(*choice.remarks, *remarks, *check_template(source, manifest)))

@@ -16,9 +16,11 @@ from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
 from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
+from dcnr.session.release import Release
 
-DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any]
-"""Training data as a user gives them: a path, a glob, a dataset handle, several paths, or arrays [rows, ...] by column name."""
+DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any] | Sequence[Mapping[str, Any]]
+"""Training data as a user gives them: a path, a glob, a dataset handle, several paths, arrays [rows, ...] by column name, or a list of
+records as in a JSON Lines file."""
 
 
 class HasDefinition(Protocol):
@@ -105,12 +107,20 @@ class ReadOptions:
     copy: bool = False
     columns: Wanted = field(default_factory=dict)
     """New dataset columns to build while reading: each name, with the file's columns that are combined into it."""
+    context: int = 0
+    """Longest chat example, in tokens; 0 = as the model declares."""
+    positions: int | None = None
+    """The highest ``context`` that the model allows; ``None`` = not known."""
+    chat_columns: Wanted = field(default_factory=dict)
+    """The files' names for the parts of a chat example, if they are not among ``columns``."""
     named: tuple[str, ...] = ()
     """Table columns that the model reads by name. They are kept even if they look like an index, and no range ``a..d`` includes them."""
     tokenizer_data: bytes = b""
     """Content of an existing ``tokenizer.json`` to use; ``tokenizer`` then only describes it."""
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Generation defaults of the release that ``tokenizer_data`` is from, which name the separator token between documents."""
+    release: Release | None = None
+    """The release whose chat template goes with ``tokenizer_data``; ``None`` = the plain template."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """For each column, class labels in the order in which earlier training numbered them; new data must keep these numbers."""
 

@@ -42,7 +42,8 @@ SHARDS_SEEN = 50_000
 """Capacity of the cache of verified shards: more than a manifest can name."""
 SHARDS_AT_ONCE = 32
 """Shards that are checked concurrently, because a bucket takes some 10 ms for each."""
-_TOKEN_BYTES_MOST = max(ITEM_BYTES[dtype] for dtype in TEXT_DTYPES)
+_TOKEN_DTYPES = (*TEXT_DTYPES, "int64")
+_TOKEN_BYTES_MOST = max(ITEM_BYTES[dtype] for dtype in _TOKEN_DTYPES)
 _ADDED = "datasets/added/"
 _SESSION_OBJECT = re.compile(r"sessions/([A-Za-z0-9_-]+)/objects/([0-9a-f]{64})\.safetensors")
 _SESSION_MANIFEST = re.compile(r"sessions/([A-Za-z0-9_-]+)/manifests/([0-9a-f]{64})\.json")
@@ -347,7 +348,9 @@ class DataService:
             raise _missing(key) from error
         if stored_size != size:
             raise InvalidData(f"{key} has {stored_size} bytes, expected {size} as in the manifest")
-        if manifest.tokenizer is not None:
+        # The counts of a chat dataset's ignored targets are no tokens.
+        counts = (shard.sha256 for entry in manifest.ignored for shard in (*entry.train, *entry.validation))
+        if manifest.tokenizer is not None and sha256 not in counts:
             highest = content.highest[manifest.stored[0].dtype]
             if highest >= manifest.tokenizer.vocab:
                 raise InvalidData(
@@ -398,7 +401,7 @@ class _TokenMaxima:
     """The highest token id in a shard, computed while its bytes stream past, to check it against the vocabulary."""
 
     def __init__(self) -> None:
-        self.highest = dict.fromkeys(TEXT_DTYPES, 0)
+        self.highest = dict.fromkeys(_TOKEN_DTYPES, 0)
         """Highest value in the shard, for each token dtype as which its bytes may be read."""
 
     async def passing(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
@@ -406,14 +409,15 @@ class _TokenMaxima:
         async for chunk in chunks:
             data = rest + chunk if rest else chunk
             whole = len(data) - len(data) % _TOKEN_BYTES_MOST
-            if whole:
-                for dtype, highest in self.highest.items():
-                    numbers = np.frombuffer(data, np.dtype(dtype).newbyteorder("<"), whole // ITEM_BYTES[dtype])
-                    self.highest[dtype] = max(highest, int(numbers.max()))
+            self._scan(data[:whole])
             rest = data[whole:]
             yield chunk
-        if len(rest) >= ITEM_BYTES["uint16"]:
-            self.highest["uint16"] = max(self.highest["uint16"], int.from_bytes(rest[:2], "little"))
+        self._scan(rest)
+
+    def _scan(self, data: bytes) -> None:
+        for dtype, highest in self.highest.items():
+            numbers = np.frombuffer(data, np.dtype(dtype).newbyteorder("<"), len(data) // ITEM_BYTES[dtype])
+            self.highest[dtype] = max(highest, int(numbers.max(initial=0)))
 
 
 def _missing(key: str) -> InvalidData:

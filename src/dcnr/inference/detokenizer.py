@@ -37,6 +37,12 @@ def begins_text(tokenizer: Tokenizer, prompt: Sequence[int]) -> bool:
     return all(token in tokenizer.special for token in prompt)
 
 
+def decoded(tokenizer: Tokenizer, tokens: Sequence[int]) -> str:
+    """The text of tokens from the middle of a text, with the names of special tokens."""
+    stream = tokenizer.stream()
+    return "".join(map(stream.push, tokens)) + stream.finish()
+
+
 class StopStrings:
     """Finds the first stop string, and holds back what may be the beginning of one. ``include``: the string stays in the text."""
 

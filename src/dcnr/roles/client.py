@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import tempfile
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
@@ -18,7 +19,7 @@ from dcnr.client.local import LocalClient
 from dcnr.client.ports import ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
 from dcnr.dataservice.preparation import PreparedDataset
-from dcnr.errors import UsageError
+from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import Invite, is_invite, parse_invite
 from dcnr.model.builder import Graph
@@ -122,19 +123,17 @@ def _prepare(
 ) -> Prepared:
     # Load the tokenizers library only when data are added.
     from dcnr.data import text
-    from dcnr.data.remote.in_place import in_place
-    from dcnr.data.tables.prepare import prepare_columns, prepare_tables, table_of
+    from dcnr.data.chat.fields import ADVICE
+    from dcnr.data.chat.records import is_chat
+    from dcnr.data.tables.prepare import prepare_columns, table_of
     from dcnr.data.tables.series import TableOptions
-    from dcnr.dataservice.file_kinds import is_table
-    from dcnr.dataservice.preparation import VALIDATION_SPLIT, with_validation
     from dcnr.roles.process import open_sources
 
     choice = _table_options(reading)
-    options = replace(choice, named=reading.named, labels=reading.labels)
     if isinstance(source, Mapping):
         if reading.dtypes:
             raise UsageError("dtypes apply to files only: convert arrays with astype()")
-        table = table_of(source, options)
+        table = table_of(source, replace(choice, named=reading.named, labels=reading.labels))
         return prepare_columns(
             table.arrays,
             name=reading.name or "columns",
@@ -142,39 +141,107 @@ def _prepare(
             labels=table.labels,
             notes=table.notes,
         )
-    given = [source] if isinstance(source, str | Path) else list(source)
-    share = VALIDATION_SPLIT if reading.split is None else reading.split
-    with open_sources(data_from).as_files(given, progress) as paths:
+    wanted = {**reading.columns, **reading.chat_columns}
+    parts = {part: given if isinstance(given, str) else ",".join(given) for part, given in wanted.items()}
+    # Options for plain text or for numbers say that the files are not meant as chats.
+    may_be_chat = not reading.text_field and replace(choice, columns={}) == TableOptions()
+    with _as_paths(source) as given, open_sources(data_from).as_files(given, progress) as paths:
         files = text.data_files(paths.train)
-        name = reading.name or paths.name or text.default_name(given[0])
-        chosen = choice != TableOptions()
-        if is_table(files, table_options=chosen, text_field=reading.text_field, has_text=text.has_text):
-            if reading.skip_unreadable:
-                raise UsageError("skip_unreadable applies to text, not to tables", argument="skip_unreadable")
-            parts = [files, text.data_files(paths.validation)] if paths.validation else [files]
-            prepared = _split_by_names(prepare_tables(parts, options, name=name, split=share), paths)
-            return (
-                replace(prepared, in_place=in_place(prepared, paths)) if paths.uris and not reading.copy else prepared
-            )
-        prepare = partial(
-            text.prepare_text,
-            name=name,
-            tokenizer_data=reading.tokenizer_data,
-            generation=reading.generation,
-            invalid_utf8=reading.invalid_utf8,
-            text_field=reading.text_field,
-            lossy=reading.lossy,
-            skip_unreadable=reading.skip_unreadable,
-            dask=reading.dask,
-            progress=progress,
-        )
-        if not paths.validation:
-            return prepare(given, tokenizer=reading.tokenizer, split=share, files=files)
-        held_files = text.data_files(paths.validation)
-        train = prepare(given, tokenizer=reading.tokenizer, split=0.0, files=files, others=held_files)
-        with _tokenizer_file(train) as path:
-            held = prepare(held_files, tokenizer=path, split=0.0, files=held_files)
-            return _split_by_names(with_validation(train, held), paths)
+        reading = replace(reading, name=reading.name or paths.name or text.default_name(given[0]))
+        if not (may_be_chat and is_chat(files, parts)):
+            return _prepare_plain(given, files, paths, reading, progress)
+        if reading.tokenizer_data:
+            return _prepare_chats(files, paths, parts, reading, progress)
+        try:  # The files may also have numbers or a text, which can be used without a release.
+            prepared = _prepare_plain(given, files, paths, reading, progress)
+        except InvalidData as error:
+            raise InvalidData(f"{str(error).removesuffix(f'. {ADVICE}')}. {ADVICE}") from error
+        return replace(prepared, understood={**prepared.understood, "looks like": f"chat data. {ADVICE}"})
+
+
+def _prepare_plain(
+    given: Sequence[str | Path], files: Sequence[Path], paths: Files, reading: ReadOptions, progress: Progress
+) -> PreparedDataset:
+    """Prepares text files or tables of numbers. ``given``: the user's paths. ``files``: those of the training split."""
+    from dcnr.data import text
+    from dcnr.data.remote.in_place import in_place
+    from dcnr.data.tables.prepare import prepare_tables
+    from dcnr.data.tables.series import TableOptions
+    from dcnr.dataservice.file_kinds import is_table
+    from dcnr.dataservice.preparation import VALIDATION_SPLIT, with_validation
+
+    choice, name = _table_options(reading), reading.name
+    options = replace(choice, named=reading.named, labels=reading.labels)
+    share = VALIDATION_SPLIT if reading.split is None else reading.split
+    if is_table(files, table_options=choice != TableOptions(), text_field=reading.text_field, has_text=text.has_text):
+        if reading.skip_unreadable:
+            raise UsageError("skip_unreadable applies to text, not to tables", argument="skip_unreadable")
+        parts = [files, text.data_files(paths.validation)] if paths.validation else [files]
+        prepared = _split_by_names(prepare_tables(parts, options, name=name, split=share), paths)
+        return replace(prepared, in_place=in_place(prepared, paths)) if paths.uris and not reading.copy else prepared
+    prepare = partial(
+        text.prepare_text,
+        name=name,
+        tokenizer_data=reading.tokenizer_data,
+        generation=reading.generation,
+        invalid_utf8=reading.invalid_utf8,
+        text_field=reading.text_field,
+        lossy=reading.lossy,
+        skip_unreadable=reading.skip_unreadable,
+        dask=reading.dask,
+        progress=progress,
+    )
+    if not paths.validation:
+        return prepare(given, tokenizer=reading.tokenizer, split=share, files=files)
+    held_files = text.data_files(paths.validation)
+    train = prepare(given, tokenizer=reading.tokenizer, split=0.0, files=files, others=held_files)
+    with _tokenizer_file(train) as path:
+        held = prepare(held_files, tokenizer=path, split=0.0, files=held_files)
+        return _split_by_names(with_validation(train, held), paths)
+
+
+@contextmanager
+def _as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
+    """Yields the user's paths. A list of records is written to a temporary JSON Lines file, so that it is read like one."""
+    given = [source] if isinstance(source, str | Path) else list(source)
+    if not given:
+        raise UsageError("data: found an empty list, expected files or records")
+    if all(isinstance(one, str | os.PathLike) for one in given):
+        yield given
+        return
+    with tempfile.TemporaryDirectory(prefix="dcnr-data-") as folder:
+        path = Path(folder) / "records.jsonl"
+        with path.open("w") as file:
+            for number, record in enumerate(given):
+                try:
+                    file.write(f"{json.dumps(record)}\n")
+                except (TypeError, ValueError) as error:
+                    raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
+        yield [path]
+
+
+def _prepare_chats(
+    files: Sequence[Path], paths: Files, columns: Mapping[str, str], reading: ReadOptions, progress: Progress
+) -> PreparedDataset:
+    from dcnr.data.chat.prepare import prepare_chats
+    from dcnr.data.chat.records import read_conversations
+    from dcnr.data.text import data_files
+
+    notes: dict[str, str] = {}
+    read = partial(read_conversations, columns=columns, invalid_utf8=reading.invalid_utf8, notes=notes)
+    prepared = prepare_chats(
+        read(files),
+        name=reading.name,
+        tokenizer_data=reading.tokenizer_data,
+        release=reading.release,
+        context=reading.context,
+        positions=reading.positions,
+        split=reading.split,
+        validation=read(data_files(paths.validation)) if paths.validation else None,
+        notes=notes,
+        progress=progress,
+    )
+    return _split_by_names(prepared, paths)
 
 
 def _split_by_names(prepared: PreparedDataset, files: Files) -> PreparedDataset:

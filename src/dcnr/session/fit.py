@@ -3,21 +3,49 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes, top_k_problem
 from dcnr.model.network import Network
+from dcnr.model.positions import with_context
 from dcnr.model.rewrite import as_written
 from dcnr.session.columns import AvailableColumns, Choice, Pairs, applied, choose, converts, described, misfit, missing
-from dcnr.session.dataset import Column, Manifest, input_column
+from dcnr.session.dataset import Column, Manifest, input_column, token_columns
 from dcnr.session.recipe import Recipe
+
+
+def fitted(recipe: Recipe, manifest: Manifest) -> Recipe:
+    """Returns the recipe as a dataset needs it: for chats with their row length and trimmed padding, otherwise unchanged.
+
+    Raises :class:`UsageError` if the recipe's context is shorter than the rows of a chat dataset.
+    """
+    if manifest.chat is None:
+        return recipe
+    if 0 < recipe.context < manifest.chat_length:
+        raise UsageError(
+            f"context {recipe.context} is shorter than the longest example of dataset {manifest.name!r}, which has "
+            f"{manifest.chat_length:,} tokens: leave it out, or train from the files, so that longer examples are left out",
+            argument="context",
+        )
+    return replace(recipe, context=manifest.chat_length, trim_padding=True)
+
+
+def sized(network: Network, context: int) -> Network:
+    """Returns the model with input rows of ``context`` tokens; 0 = as declared. Raises :class:`InvalidNetwork` if it cannot have them."""
+    return with_context(network, context) if context else network
+
+
+def declared_length(definition: Definition) -> int:
+    """Returns the sequence length of a model's first input; 0 if it has no axis."""
+    return next(iter(definition.inputs[0].shape), 0)
 
 
 def row_length(definition: Definition, manifest: Manifest) -> int:
     """Returns the model's sequence length for a text dataset, and 0 for a dataset of columns."""
-    return definition.inputs[0].shape[0] if manifest.kind == "text" and definition.inputs[0].shape else 0
+    return declared_length(definition) if manifest.kind == "text" else 0
 
 
 def columns_for(
@@ -29,11 +57,14 @@ def columns_for(
     left_out: Sequence[str] | None = None,
 ) -> Choice:
     """Choose the columns of a dataset for an analyzed model; see :func:`dcnr.session.columns.choose`."""
+    # The length of a language model's rows is up to the session, so it plays no part in the choice.
     return choose(
         definition,
-        _offered(manifest, row_length(definition, manifest)),
+        token_columns(declared_length(definition))
+        if manifest.chat
+        else _offered(manifest, row_length(definition, manifest)),
         source=f"dataset {manifest.name!r}",
-        text=manifest.kind == "text",
+        text=manifest.tokenizer is not None,
         wanted=wanted,
         convertible=convertible,
         left_out=left_out,
@@ -61,11 +92,16 @@ def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dic
 
 
 def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
-    """Checks that a dataset fits the model and the recipe. Returns the sequence length for text, 0 for columns.
+    """Checks that a dataset fits the model and the :func:`fitted` recipe. Returns the sequence length for text, 0 for columns.
 
     Raises :class:`InvalidData` if a column is missing or has another dtype or shape, the model lacks tokens of the tokenizer, or there are
     fewer examples than a batch. Raises :class:`UsageError` for evaluations without validation examples or with an impossible top-k.
     """
+    if recipe != fitted(recipe, manifest):
+        raise UsageError(
+            f"dataset {manifest.name!r} has chat examples, so the recipe needs context={manifest.chat_length} and trim_padding=True"
+        )
+    network = sized(network, recipe.context)
     definition = applied(network.definition, recipe.columns)
     context = row_length(definition, manifest)
     columns = _offered(manifest, context)

@@ -14,8 +14,8 @@ from dcnr.errors import InvalidData
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
 from dcnr.session.columns import Pairs, Wanted, applied
-from dcnr.session.dataset import Manifest
-from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG
+from dcnr.session.dataset import Manifest, template_sha256
+from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG, Release
 
 TRAINED = "bpe:"
 """Prefix of the kind of a tokenizer that was trained on the text of its dataset."""
@@ -35,6 +35,8 @@ class Learned:
     """The sha256 of the tokenizer; empty if the model reads no text."""
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Generation defaults and named tokens of the release, as in :attr:`dcnr.session.release.Release.generation`."""
+    release: Release | None = None
+    """The release itself, or the one from which the session descends, which has the chat template. Only clients look it up."""
     columns: Pairs
     """The dataset columns that the model's inputs and targets read in training."""
     definition: Definition
@@ -93,6 +95,23 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
                     f"{changed}. {remedy}"
                 )
     return list(remarks)
+
+
+def check_template(learned: Learned | None, manifest: Manifest) -> list[str]:
+    """Compares the chat template of a dataset with the one with which the trained model will be served: that of ``learned``, or the plain
+    one for new weights. Raises :class:`InvalidData` if a release has another one, and returns a warning for other differences."""
+    release = None if learned is None else learned.release
+    if manifest.chat is None or manifest.chat.template == template_sha256(release.chat_template if release else ""):
+        return []
+    if learned is None or release is None:
+        return [
+            f"dataset {manifest.name!r} was prepared with a chat template, but this model has none, so chats with it will have another "
+            "format than its training"
+        ]
+    raise InvalidData(
+        f"dataset {manifest.name!r} was prepared with another chat template than that of {learned}, with which the result would be served: "
+        f"train from the files, or add them again with `dcnr data add FILE --like {quote(learned.name)}`"
+    )
 
 
 def _unknown(part: str, now: Labels | None, then: Labels | None) -> str:

@@ -8,9 +8,10 @@ from typing import Any
 import numpy as np
 
 from dcnr.client.requests import Requests
+from dcnr.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.session.dataset import Column, Manifest, Shard, shard_key
+from dcnr.session.dataset import IGNORED_TARGET, Column, Manifest, Shard, shard_key
 from dcnr.session.record import Record
 
 SAMPLES, SAMPLE_TOKENS, SAMPLE_COLUMNS, SAMPLE_VALUES = 4, 120, 8, 6
@@ -62,8 +63,8 @@ async def samples(client: Requests, manifest: Manifest) -> dict[str, Any]:
         tokenizer, tokens = await client.tokenizer_of(manifest.tokenizer.sha256), await _read(client, *firsts[0])
 
         def text(place: int) -> list[str]:
-            stream = tokenizer.stream()
-            return ["".join(map(stream.push, tokens[place : place + SAMPLE_TOKENS, 0].tolist())) + stream.finish()]
+            shown = tokens[place] if manifest.chat else tokens[place : place + SAMPLE_TOKENS, 0]
+            return [decoded(tokenizer, shown[shown != IGNORED_TARGET][:SAMPLE_TOKENS].tolist())]
 
         return {"columns": ["text"], "rows": await asyncio.to_thread(lambda: list(map(text, places)))}
     cells = []

@@ -6,7 +6,8 @@ import hashlib
 import tempfile
 import threading
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import IO
 
 import numpy as np
@@ -48,30 +49,27 @@ class TokenFile:
 
 
 class StoredObjects(Mapping[str, bytes]):
-    """Store objects of a text dataset by key. Shards are read lazily from their token files."""
+    """Store objects of a tokenized dataset by key. Shards are made from their token files whenever they are read."""
 
     def __init__(self) -> None:
-        self._known: dict[str, bytes | tuple[TokenFile, int, int]] = {}
+        self._known: dict[str, Callable[[], bytes]] = {}
 
     def add(self, key: str, data: bytes) -> None:
-        self._known[key] = data
+        self._known[key] = lambda: data
+
+    def add_shard(self, content: Callable[[], bytes], count: int) -> Shard:
+        """Register a shard of ``count`` rows, whose bytes ``content`` makes."""
+        sha256 = Sha256(hashlib.sha256(content()).hexdigest())
+        self._known[shard_key(sha256)] = content
+        return Shard(sha256=sha256, count=count)
 
     def add_shards(self, file: TokenFile, first: int, last: int) -> tuple[Shard, ...]:
         """Split the tokens ``[first, last)`` of a file into shards, and register these."""
-        shards: list[Shard] = []
-        for start in range(first, last, SHARD_TOKENS):
-            count = min(SHARD_TOKENS, last - start)
-            sha256 = Sha256(hashlib.sha256(file.read(start, count)).hexdigest())
-            self._known[shard_key(sha256)] = (file, start, count)
-            shards.append(Shard(sha256=sha256, count=count))
-        return tuple(shards)
+        parts = ((start, min(SHARD_TOKENS, last - start)) for start in range(first, last, SHARD_TOKENS))
+        return tuple(self.add_shard(partial(file.read, start, count), count) for start, count in parts)
 
     def __getitem__(self, key: str) -> bytes:
-        entry = self._known[key]
-        if isinstance(entry, bytes):
-            return entry
-        file, start, count = entry
-        return file.read(start, count)
+        return self._known[key]()
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._known)

@@ -113,8 +113,16 @@ class Tokenizer:
 
     def encode_prompt(self, text: str, *, begins: bool) -> list[int]:
         """Encode a prompt, in which the names of special tokens mean these tokens. ``begins``: add the tokenizer's prefix, such as BOS."""
+        return self.encode_prompts([text], begins=begins)[0]
+
+    def encode_prompts(self, texts: Sequence[str], *, begins: bool) -> list[list[int]]:
+        """Run :meth:`encode_prompt` for several texts, on all cores."""
         # Unlike ``encode``, this call releases the GIL.
-        ids: list[int] = self._prompts.encode_batch_fast([text], add_special_tokens=begins)[0].ids
+        return [encoding.ids for encoding in self._prompts.encode_batch_fast(texts, add_special_tokens=begins)]
+
+    def encode_continuation(self, text: str) -> list[int]:
+        """Encode text that follows a prompt: like :meth:`encode_prompt`, but nothing is put before it, not even a space."""
+        ids: list[int] = self._continuations.encode(text, add_special_tokens=False).ids
         return ids
 
     async def tokenize(self, text: str, *, begins: bool) -> tuple[int, ...]:
@@ -125,6 +133,8 @@ class Tokenizer:
 
     def escape(self, text: str) -> str:
         """Mark the names of special tokens in a user's text, so that :meth:`encode_prompt` encodes them as ordinary text."""
+        if self._special_initials.isdisjoint(text):  # Some tokenizers have a thousand special tokens.
+            return text
         for number, name in self.special.items():
             if len(name) > 1 and name in text:
                 # Where removing the mark would give the token after all, an invisible character has to stay.
@@ -133,10 +143,22 @@ class Tokenizer:
         return text
 
     @cached_property
+    def _special_initials(self) -> frozenset[str]:
+        return frozenset(name[:1] for name in self.special.values())
+
+    @cached_property
     def _prompts(self) -> tokenizers.Tokenizer:
+        return self._with_special_tokens(self._inner)
+
+    @cached_property
+    def _continuations(self) -> tokenizers.Tokenizer:
+        return self._prompts if self._inside is self._inner else self._with_special_tokens(self._inside)
+
+    def _with_special_tokens(self, plain: tokenizers.Tokenizer) -> tokenizers.Tokenizer:
+        """Returns a variant of a tokenizer that matches special tokens, except where :meth:`escape` has marked them."""
         if not self.special:
-            return self._inner
-        document = json.loads(self._inner.to_str())
+            return plain
+        document = json.loads(plain.to_str())
         normalizers = steps(document["normalizer"])
         if not normalizers:  # Then it makes no difference whether tokens are matched before normalization.
             for token in document["added_tokens"]:

@@ -1,7 +1,7 @@
 """A sandbox process that renders chat templates, because an untrusted template may compute for ever or fill the memory.
 
-``python -m dcnr.inference.chat.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with ``template`` and
-``variables``, each line of the output one with ``text``, or with ``error``: a sentence about the template or the conversation. The
+``python -m dcnr.inference.chat.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with the arguments of
+:func:`render`, each line of the output one with ``text``, or with ``error``: a sentence about the template or the conversation. The
 system ends the process when it has computed for CPU_S, without a reply.
 
 The environment is that of ``transformers``, for which templates are written.
@@ -51,17 +51,13 @@ def _to_json(value: Any, ensure_ascii: bool = False, **options: Any) -> str:
     return json.dumps(value, ensure_ascii=ensure_ascii, **options)
 
 
-def _now(pattern: str) -> str:
-    return datetime.datetime.now().strftime(pattern)
-
-
 @cache
 def _environment() -> ImmutableSandboxedEnvironment:
     environment = ImmutableSandboxedEnvironment(
         trim_blocks=True, lstrip_blocks=True, extensions=[loopcontrols, _Generation]
     )
     environment.filters["tojson"] = _to_json
-    environment.globals |= {"raise_exception": _raise, "strftime_now": _now}
+    environment.globals["raise_exception"] = _raise
     return environment
 
 
@@ -70,13 +66,16 @@ def _compiled(template: str) -> Template:
     return _environment().from_string(template)
 
 
-def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str]:
-    """Renders a template to at most ``most`` characters. With ``continue_final_message``, the text ends in the last message's content."""
+def render(template: str, variables: dict[str, Any], most: int, unix_s: float | None = None) -> dict[str, str]:
+    """Renders a template to at most ``most`` characters. With ``continue_final_message``, the text ends in the last message's content.
+    ``unix_s``: the time that the template reads; ``None`` = the current one."""
+    now = datetime.datetime.now() if unix_s is None else datetime.datetime.fromtimestamp(unix_s)
+    defaults = {"tools": None, "documents": None, "strftime_now": lambda pattern: now.strftime(pattern)}
     try:
         continued = variables.pop("continue_final_message", False)
         if continued:
             variables["messages"][-1]["content"] += _CONTINUE
-        text = _joined(_compiled(template).generate({"tools": None, "documents": None} | variables), most)
+        text = _joined(_compiled(template).generate(defaults | variables), most)
         text.encode()  # A template can write lone surrogates, which no tokenizer reads.
         return {"text": _before_continuation(text) if continued else text}
     except TemplateRefusal as error:

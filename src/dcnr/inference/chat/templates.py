@@ -45,30 +45,39 @@ class ChatTemplates:
 
         Raises :class:`UsageError` if the template refuses the conversation, is wrong, or takes too long.
         """
-        values = {"add_generation_prompt": True, **(variables or {}), "messages": messages}
-        request = json.dumps({"template": template or PLAIN, "variables": values}).encode() + b"\n"
+        [text] = await self.render_all(template, [{**(variables or {}), "messages": messages}])
+        if isinstance(text, UsageError):
+            raise text
+        return text
+
+    async def render_all(
+        self, template: str, inputs: Sequence[Mapping[str, Any]], unix_s: float | None = None
+    ) -> list[str | UsageError]:
+        """Renders a template with each of ``inputs`` (its variables, ``messages`` among them), without waiting for one before the next is
+        sent. A refusal takes the place of its text. ``unix_s``: the time that the template reads; ``None`` = the current one."""
+        common = {"template": template or PLAIN, "unix_s": unix_s}
+        requests = (common | {"variables": {"add_generation_prompt": True, **variables}} for variables in inputs)
+        lines = "".join(f"{json.dumps(request)}\n" for request in requests).encode()
         async with self._lock:
             try:
-                async with asyncio.timeout(self._limits.request_timeout_s):
-                    reply = await self._call(request)
-            except BaseException as error:  # The next call would get this one's reply.
+                process = self._process = self._process or await self._start()
+                assert process.stdin is not None
+                process.stdin.write(
+                    lines
+                )  # Without draining, because the child stops reading while its replies are not read.
+                replies = []
+                for _ in inputs:
+                    async with asyncio.timeout(self._limits.request_timeout_s):
+                        replies.append(await self._reply(process))
+            except BaseException as error:  # The next call would get this one's replies.
                 await self._end()
                 if isinstance(error, TimeoutError):
                     raise Unavailable("the model's chat template was not finished in time: try again later") from error
                 raise
-        if "error" in reply:
-            raise UsageError(reply["error"], argument="")
-        return reply["text"]
+        return [UsageError(reply["error"], argument="") if "error" in reply else reply["text"] for reply in replies]
 
-    async def _call(self, request: bytes) -> dict[str, str]:
-        if self._process is None:
-            self._process = await self._start()
-        process = self._process
-        assert process.stdin is not None
+    async def _reply(self, process: asyncio.subprocess.Process) -> dict[str, str]:
         assert process.stdout is not None
-        with contextlib.suppress(ConnectionError):
-            process.stdin.write(request)
-            await process.stdin.drain()
         if line := await process.stdout.readline():
             reply: dict[str, str] = json.loads(line)
             return reply

@@ -1,0 +1,176 @@
+"""Turns conversations into tokens with a loss mask, with the chat template and the tokenizer of serving.
+
+Each answer follows exactly the prompt that serving makes of the messages before it. The answer is what the template adds to that prompt,
+up to the first end token. Answers share an example as long as each prompt begins with the example so far. It does not if the template
+renders earlier turns differently (Qwen3 drops their reasoning, Mistral moves the system message): then the answer begins a new example.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dcnr.data.chat.chat_format import ChatFormat
+from dcnr.data.chat.records import Conversation
+from dcnr.errors import InvalidData, UsageError
+from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.inference.special_tokens import document_separator
+from dcnr.session.chat import Example
+
+BATCH_CHARACTERS = 1_000_000
+"""Text that is rendered and tokenized at once, the copies of the template included. Tokenizing takes 100 bytes per character."""
+TOKEN_CHARACTERS_LEAST = 32
+"""Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
+
+Messages = Sequence[Mapping[str, str]]
+
+
+@dataclass(slots=True, kw_only=True)
+class Tokenized:
+    """A conversation with its examples. It has none if it has no answer, or is too long."""
+
+    conversation: Conversation
+    answers: Sequence[int]
+    """Indexes of the messages that are trained on."""
+    examples: list[Example] = field(default_factory=list)
+    length: int = 0
+    """Positions that the longest example takes; only a lower bound if the conversation is far too long."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Turn:
+    """An answer: the last one of ``messages``, which are escaped."""
+
+    owner: Tokenized
+    messages: Messages
+
+
+class ChatTokenizer:
+    """Tokenizes conversations for one model. Those with an example of more than ``limit`` positions get no examples."""
+
+    def __init__(self, chat: ChatFormat, templates: ChatTemplates, limit: int) -> None:
+        self._chat, self._templates, self._limit = chat, templates, limit
+        self._named = chat.named
+        # One time for all, or a template that writes the date could render a prompt and its answer differently.
+        self._unix_s = time.time()
+        end = document_separator(chat.generation, chat.tokenizer.added, chat.tokenizer.separator)
+        if end is None and not chat.ends:
+            raise InvalidData("the model has no end token, so it could not learn where an answer ends: choose another")
+        self._end = chat.ends[0] if end is None else end
+        """The token after an answer for which the template writes no end token, as the plain template does."""
+
+    async def tokenized(self, conversations: Iterable[Conversation]) -> AsyncIterator[Tokenized]:
+        """Yields each conversation, in order. Raises :class:`InvalidData` with the place of one that the template refuses."""
+        for batch in self._batches(conversations):
+            fitting = [one for one in batch if one.answers and one.length <= self._limit]
+            escaped = [self._chat.escaped(one.conversation.messages[: one.answers[-1] + 1]) for one in fitting]
+            # The last answers come first, because the work for the earlier ones grows with the square of the length.
+            lasts = await self._examples(list(map(_Turn, fitting, escaped)))
+            earlier = [
+                _Turn(one, messages[: index + 1])
+                for one, messages in zip(fitting, escaped, strict=True)
+                for index in one.answers[:-1]
+                if one.length <= self._limit
+            ]
+            for turn, example in (*await self._examples(earlier), *lasts):
+                _append(turn.owner.examples, example)
+            for one in batch:
+                if one.length > self._limit:
+                    one.examples.clear()
+                yield one
+
+    def _batches(self, conversations: Iterable[Conversation]) -> Iterator[list[Tokenized]]:
+        token_characters = max(self._chat.tokenizer.longest, TOKEN_CHARACTERS_LEAST)
+        batch: list[Tokenized] = []
+        size = 0
+        for conversation in conversations:
+            messages = conversation.messages
+            # A first message has no prompt, so it is only context.
+            answers = [
+                n for n, one in enumerate(messages) if n and one["role"] == "assistant" and one["content"].strip()
+            ]
+            characters = [len(one["content"]) for one in messages]
+            least = sum(characters[: answers[-1] + 1]) // token_characters if answers else 0
+            batch.append(Tokenized(conversation=conversation, answers=answers, length=least))
+            size += (sum(characters) + len(self._chat.chat_template) + 200) * max(1, len(answers))
+            if size >= BATCH_CHARACTERS:
+                yield batch
+                batch, size = [], 0
+        yield batch
+
+    async def _examples(self, turns: Sequence[_Turn]) -> list[tuple[_Turn, Example]]:
+        """Makes an example of each answer alone, and records its length in its conversation."""
+        tokenizer, begins = self._chat.tokenizer, self._chat.adds_prefix
+        texts = await self._texts(turns)
+        # The tokenizer's prefix would also bring its suffix, so an answer is tokenized after a prompt without them.
+        bare = tokenizer.encode_prompts([prompt for prompt, _ in texts], begins=False)
+        prompts = tokenizer.encode_prompts([prompt for prompt, _ in texts], begins=True) if begins else bare
+        wholes = tokenizer.encode_prompts([prompt + answer.rstrip() for prompt, answer in texts], begins=False)
+        examples = []
+        for turn, (_, text), prompt, before, whole in zip(turns, texts, prompts, bare, wholes, strict=True):
+            if not prompt:
+                raise InvalidData(f"{turn.owner.conversation.where}: the prompt is empty, expected a question")
+            # Tokenized together, the end of the prompt and the beginning of the answer may merge, which they cannot in serving.
+            apart = whole[: len(before)] == before
+            answer = whole[len(before) :] if apart else tokenizer.encode_continuation(text.rstrip())
+            end = min((answer.index(token) for token in self._chat.ends if token in answer), default=None)
+            answer = [*answer, self._end] if end is None else answer[: end + 1]
+            example = Example(tokens=(*prompt, *answer), mask=(False,) * len(prompt) + (True,) * len(answer))
+            turn.owner.length = max(turn.owner.length, example.length)
+            examples.append((turn, example))
+        return examples
+
+    async def _texts(self, turns: Sequence[_Turn]) -> list[tuple[str, str]]:
+        """Returns the prompt of each answer, and the text that the template adds to it."""
+        rendered = await self._rendered(turns)
+        # Some templates write the system message only if the last message is the user's. They add the same to the last question alone.
+        others = [n for n, (prompt, whole) in enumerate(rendered) if not whole.startswith(prompt)]
+        shortened = await self._rendered([_Turn(turns[n].owner, turns[n].messages[-2:]) for n in others])
+        alone = dict(zip(others, shortened, strict=True))
+        return [(pair[0], _added(turns[n], *alone.get(n, pair))) for n, pair in enumerate(rendered)]
+
+    async def _rendered(self, turns: Sequence[_Turn]) -> list[tuple[str, str]]:
+        """Renders the messages of each turn without and with its answer."""
+        inputs = [
+            {**self._named, "messages": messages, "add_generation_prompt": prompts}
+            for turn in turns
+            for messages, prompts in ((turn.messages[:-1], True), (turn.messages, False))
+        ]
+        texts = []
+        for number, text in enumerate(await self._templates.render_all(self._chat.chat_template, inputs, self._unix_s)):
+            if isinstance(text, UsageError):
+                raise _refused(turns[number // 2].owner.conversation, text)
+            texts.append(text)
+        return list(zip(texts[::2], texts[1::2], strict=True))
+
+
+def _added(turn: _Turn, prompt: str, whole: str) -> str:
+    """The text that a template writes for an answer, given its renderings without (``prompt``) and with it (``whole``)."""
+    if whole.startswith(prompt):
+        added = whole[len(prompt) :]
+    else:  # The generation prompt is not what the template writes before a finished answer.
+        _, content, after = whole.rpartition(turn.messages[-1]["content"].strip())
+        added = content and content + after
+    if not added.strip():
+        raise InvalidData(f"{turn.owner.conversation.where}: the model's chat template does not write this answer")
+    return added
+
+
+def _append(examples: list[Example], new: Example) -> None:
+    """Adds the example of a conversation's next answer, in place of the last one if its prompt begins with that."""
+    if (
+        examples
+        and new.tokens[: (shared := len(examples[-1].tokens))] == examples[-1].tokens
+        and not new.mask[shared - 1]
+    ):
+        new = Example(tokens=new.tokens, mask=examples.pop().mask + new.mask[shared:])
+    examples.append(new)
+
+
+def _refused(conversation: Conversation, error: UsageError) -> InvalidData:
+    system = "system" in str(error).lower() and any(one["role"] == "system" for one in conversation.messages)
+    remedy = "Move the system message's text into the first question" if system else "Correct or remove the record"
+    return InvalidData(
+        f"{conversation.where}: the model's chat template refuses this conversation, as it would in a chat: {str(error)!r}. {remedy}"
+    )

@@ -1,0 +1,79 @@
+"""A tokenized chat example with its loss mask, and the summary of a chat dataset that users are shown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby, islice
+
+from dcnr.session.dataset import IGNORED_TARGET, Manifest
+
+SHOWN_ANSWERS = 3
+SHOWN_CHARACTERS = 400
+"""Longest prompt or answer that a summary shows in full."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Example:
+    """The tokens of a conversation up to the end token of an answer."""
+
+    tokens: tuple[int, ...]
+    mask: tuple[bool, ...]
+    """The loss mask: for each token, whether it belongs to an answer or is its end token."""
+
+    @property
+    def length(self) -> int:
+        """Positions that the example takes in a row. Its last token is only a target."""
+        return len(self.tokens) - 1
+
+    @property
+    def targets(self) -> list[int]:
+        """The next token at each position, or ``IGNORED_TARGET`` where the loss ignores it."""
+        return [token if on else IGNORED_TARGET for token, on in zip(self.tokens[1:], self.mask[1:], strict=True)]
+
+    @staticmethod
+    def from_row(tokens: Sequence[int], targets: Sequence[int]) -> Example:
+        """The example in a padded row of a chat dataset."""
+        length = len(tokens) - tokens.count(IGNORED_TARGET)
+        mask = (target != IGNORED_TARGET for target in targets[:length])
+        return Example(tokens=(*tokens[:length], targets[length - 1]), mask=(False, *mask))
+
+    def answers(self) -> Iterator[tuple[int, int]]:
+        """Yields the start and the end of each answer in ``tokens``. What precedes the start is the prompt that serving would make."""
+        start = 0
+        for trained, run in groupby(self.mask):
+            end = start + len(list(run))
+            if trained:
+                yield start, end
+            start = end
+
+
+def counts(manifest: Manifest) -> dict[str, str]:
+    """Describes the size of a chat dataset and what was left out of it, by heading."""
+    chat = manifest.chat
+    assert chat is not None
+    return {
+        "conversations": f"{chat.conversations:,}; left out: {chat.too_long:,} too long, {chat.unanswered:,} without an answer",
+        "examples": f"{manifest.train.count:,} for training, {manifest.validation.count:,} for validation; the longest has "
+        f"{manifest.chat_length:,} tokens",
+        "tokens": f"{chat.tokens:,} for training, with the loss on {chat.answer_tokens:,}",
+    }
+
+
+def preview(example: Example, decode: Callable[[Sequence[int]], str]) -> dict[str, str]:
+    """Shows an example as its alternating untrained and trained parts, by heading. Each is quoted, with control characters escaped."""
+    parts: dict[str, str] = {}
+    shown = 0
+    for number, (start, end) in enumerate(islice(example.answers(), SHOWN_ANSWERS), 1):
+        turn = f" {number}" if number > 1 else ""
+        parts[f"example, prompt{turn}"] = _quoted(decode(example.tokens[shown:start]))
+        parts[f"example, trained{turn}"] = _quoted(decode(example.tokens[start:end]))
+        shown = end
+    if more := len(example.tokens) - shown:
+        parts["example, rest"] = f"{more:,} more tokens"
+    return parts
+
+
+def _quoted(text: str) -> str:
+    half = SHOWN_CHARACTERS // 2
+    return repr(text) if len(text) <= SHOWN_CHARACTERS else f"{text[:half]!r} ... {text[-half:]!r}"
