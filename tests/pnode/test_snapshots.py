@@ -43,7 +43,9 @@ class Bench:
         self.session, self.instance, self.owner = SESSION, Instance(2), OWNER
         self.auditing = False
         self.recipe = Recipe(steps=100, batch_size=1, microbatches=1, checkpoint_every=2)
-        self.network = SimpleNamespace(vnodes=dict.fromkeys((A, B, FIXED), SimpleNamespace(parameter_bytes=10)))
+        self.network = SimpleNamespace(
+            frozen=frozenset(), vnodes=dict.fromkeys((A, B, FIXED), SimpleNamespace(parameter_bytes=10))
+        )
         self.limits = replace(LIMITS, copies_bytes=copies_bytes)
         self.ids = Ids()
         self.out: list[Effect] = []

@@ -34,6 +34,7 @@ from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_ent
 from dcnr.session.notices import NOTICES
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
+from dcnr.session.release import weights_key
 from dcnr.trust.receipts import Account
 
 OnEntry = Callable[[str, int, str], None]
@@ -522,7 +523,10 @@ class SessionChecker:
             key = object_key(self.session, stored.sha256)
             if key in self._store.damaged:
                 continue
-            data = self._store.objects.get(key)
+            frozen = vnode in self._oracle.network.frozen
+            if frozen and key in self._store.objects:
+                raise Violation("Frozen", f"the session has stored the weights of {vnode} again")
+            data = self._store.objects.get(weights_key(stored.sha256) if frozen else key)
             if data is None or hashlib.sha256(data).hexdigest() != stored.sha256:
                 raise Violation("CheckpointAtomic", f"state of {vnode} in Commit({base.step}) is missing or damaged")
             version = self._oracle.version(vnode, base.step)

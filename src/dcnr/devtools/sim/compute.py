@@ -15,6 +15,7 @@ from dcnr.ids import DatasetId, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.model.metrics import classifier, top_k
 from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.rewrite import rewritten
 from dcnr.protocol.messages import Direction
 from dcnr.session.columns import reading
 from dcnr.session.recipe import Recipe, grad_scale, step_loss
@@ -190,6 +191,7 @@ class Oracle:
     """The reference run: computes a session's expected values in one loop, without processes or faults. Steps are computed lazily."""
 
     def __init__(self, network: Network, recipe: Recipe, rows: DatasetInfo) -> None:
+        network = rewritten(network, [name for name in recipe.rewrites if name not in network.rewrites])
         self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
         self.kernels = HashKernels(self.network, recipe.seed)
         self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]
@@ -208,7 +210,8 @@ class Oracle:
 
     def stored(self, vnode: VNodeId, step: int) -> State:
         """The state of a VNode that a checkpoint of ``step`` must contain, according to the reference run."""
-        earlier = self.state(self.recipe.forward_version(step + 1))[vnode] if self.recipe.delay else ""
+        delayed = self.recipe.delay and vnode not in self.network.frozen
+        earlier = self.state(self.recipe.forward_version(step + 1))[vnode] if delayed else ""
         return State(vnode=vnode, weights=self.state(step)[vnode], version=self.version(vnode, step), earlier=earlier)
 
     def version(self, vnode: VNodeId, step: int) -> int:

@@ -113,7 +113,11 @@ class ModelExecutor:
                 return self._write_states(self._oracle, vnodes)
             case t.WriteWeights(slices=slices):
                 earlier = {VNodeId(_EARLIER + vnode): each for vnode, each in self._earlier().items()}
-                return self._write_slices("weights", self._weights | earlier, slices)
+                frozen = self._oracle.network.frozen
+                own = {
+                    k: each for k, each in (self._weights | earlier).items() if k.removeprefix(_EARLIER) not in frozen
+                }
+                return self._write_slices("weights", own, slices)
             case _:
                 raise AssertionError(f"not a task for a model: {task!r}")
 
@@ -158,6 +162,8 @@ class ModelExecutor:
         recipe = Record.from_bytes(task.record.encode()).recipe
         oracle = self._oracle = self._oracles[recipe.seed]
         self.session, self._updates = task.session, task.updates
+        if unnamed := oracle.network.frozen.difference(dict(task.states)):
+            raise Violation("Frozen", f"{min(unnamed)} is not loaded from its release")
         weights = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}
         for vnode, sha256 in task.states:
             state = self._read(task.session, sha256)
@@ -185,6 +191,8 @@ class ModelExecutor:
                 raise Violation("Oracle", f"a process has other weights for step {number} than the oracle")
 
     def _write_states(self, oracle: Oracle, vnodes: tuple[VNodeId, ...]) -> t.StatesWritten:
+        if frozen := oracle.network.frozen.intersection(vnodes):
+            raise Violation("Frozen", f"the state of {min(frozen)} is written")
         written = []
         for vnode in vnodes:
             version, earlier = oracle.version(vnode, self.step), self._earlier().get(vnode, "")

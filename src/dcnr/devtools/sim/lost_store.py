@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from dcnr import machine as e
-from dcnr.devtools.sim import community
+from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.compute import DatasetInfo, Oracle
 from dcnr.devtools.sim.loop import VirtualLoop
@@ -35,6 +35,7 @@ from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.session.release import entry_key
 from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
 
 S = 1_000_000
@@ -108,6 +109,9 @@ class TwoStores(World):
         self.first.objects |= dict.fromkeys(parts, b"rows") | {manifest_key(described.id): described.to_bytes()}
         if plan.community:
             self.first.objects |= community.members(pnode.peer for pnode in self.pnodes)
+        base = "" if plan.recipe.lora is None else "base"
+        if base:
+            self.first.objects |= releases.stored(base, network, oracle, 1, described.tokenizer)
         for name, store in (("first", self.first), ("mirror", self.mirror)):
             store.objects[IDENTITY_KEY] = json_bytes({"format": 1, "id": name})
         self.client = partial(
@@ -116,6 +120,7 @@ class TwoStores(World):
             definition=canonical_json(network.definition),
             dataset=described.id,
             checkers=self.checker.sessions[0],
+            init_from=base,
         )
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
@@ -209,8 +214,9 @@ class _LossScript:
 
     def _wait(self) -> None:
         world = self.world
-        # Without its dataset, the mirror is of no use to the client.
+        # Without its dataset and its release, the mirror is of no use to the client.
         ready = SOURCE in world.mirror.objects and any(key.endswith("/manifest.json") for key in world.mirror.objects)
+        ready &= entry_key(1) in world.mirror.objects or entry_key(1) not in world.first.objects
         if ready and (self._first.seen >= self._step or self._first.ended):
             self._later(world.draw.choice((1_000, 100_000, 3 * S)), self._lose)
         else:

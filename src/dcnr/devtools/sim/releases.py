@@ -45,8 +45,13 @@ def a_release(
 def stored(
     name: str, network: Network, oracle: Oracle, number: int, tokenizer: TokenizerRef | None
 ) -> dict[str, bytes]:
-    """Return the store objects of a release with a session's initial weights. ``number``: its index in the release log."""
-    return _added(a_release(name, network, objects := weights(oracle), tokenizer), network, objects, number)
+    """Return the store objects of a release with a session's initial weights. ``number``: its index in the release log.
+
+    For LoRA it is the base model, and the adapters follow from the seed.
+    """
+    adapters = oracle.network.adapters.values()
+    objects = {vnode: data for vnode, data in weights(oracle).items() if vnode not in adapters}
+    return _added(a_release(name, network, objects, tokenizer), network, objects, number)
 
 
 def served(number: int) -> dict[str, bytes]:

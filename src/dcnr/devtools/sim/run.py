@@ -26,6 +26,7 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
+from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
@@ -121,7 +122,9 @@ def pnode_memory(plan: Scenario, network: Network, solve: Any) -> int:
             for n in range(plan.pnodes)
         ]
         problems = [
-            training_problem(network, recipe, candidates, window_extra=plan.limits.window_extra)
+            training_problem(
+                rewritten(network, recipe.rewrites), recipe, candidates, window_extra=plan.limits.window_extra
+            )
             for recipe in plan.recipes
         ]
         if not any(isinstance(solve(problem), str) for problem in problems):
@@ -136,7 +139,7 @@ def _memoized(solve: Any) -> Any:
 
     def value(name: str, content: Any) -> Any:
         if name == "network":
-            return content.id
+            return content.id, content.rewrites
         return tuple(sorted(content.items())) if isinstance(content, Mapping) else content
 
     def solved(problem: Problem) -> Any:
@@ -220,7 +223,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         compute_us=plan.compute_us,
         keep_us=plan.keep_us,
         not_finite=not_finite,
-        patience_us=2 * slowest_us(plan, network) + 8_000_000,
+        patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000,
         move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],
         community=plan.community,
         trace=trace,
@@ -238,6 +241,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
         process.clock_ppm = clock_ppm
     definition = canonical_json(network.definition)
+    released = plan.released or recipe.lora is not None
     nonces = ("the-only-session", "the-other-session")
     clients = [
         TrainingClient(
@@ -248,18 +252,18 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
             checkers,
             nonce,
             first,
-            init_from=f"release {number}" if plan.released else "",
+            init_from=f"release {number}" if released else "",
         )
         for number, (checkers, nonce, first) in enumerate(
             zip(world.checker.sessions, nonces, (0, int(plan.apart)), strict=False), 1
         )
     ]
-    for number, each in enumerate(oracles if plan.released else (), 1):
+    for number, each in enumerate(oracles if released else (), 1):
         world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
     # A modified scenario may have left no PNode that can serve inference requests.
     questions = 0 if plan.community or plan.memory_share else plan.questions
     if questions:
-        world.store.objects.update(releases.served(1 + len(oracles) * plan.released))
+        world.store.objects.update(releases.served(1 + len(oracles) * released))
     # In a community, the session then continues once without the PNode that has failed twice.
     world.checker.causes = 0 if not_finite is None else 1 + plan.community
     faults = Faults(world, clients, orchestrators, pnodes, plan)
@@ -284,7 +288,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
             return True
         return not world.checker.stuck_flows() and not any(p.table.live() for p in world.live_processes())
 
-    allowance_us = _allowance_us(plan, network)
+    allowance_us = _allowance_us(plan, oracles[0].network)
     violation = ""
     try:
         for process in (*orchestrators, *(pnode for pnode in pnodes if pnode not in faults.late)):

@@ -9,9 +9,12 @@ from typing import Any, cast
 
 from dcnr.config import Limits
 from dcnr.devtools.sim.store import StoreQuirks
-from dcnr.errors import UsageError
+from dcnr.errors import InvalidNetwork, UsageError
+from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.session.recipe import Recipe
 
@@ -125,6 +128,17 @@ def with_contributor_faults(plan: Scenario) -> Scenario:
     )
 
 
+def with_lora(plan: Scenario) -> Scenario:
+    """Return the scenario with sessions that train LoRA adapters on the frozen weights of releases."""
+    lora = LoRA(rank=2)
+    try:
+        rewritten(analyse(plan.definition), [lora.rewrite])
+    except InvalidNetwork:  # It has no layer to adapt.
+        plan = replace(plan, definition=mlp(4, [4, 4], 4).definition())
+    second = None if plan.second is None else replace(plan.second, lora=lora)
+    return replace(plan, released=True, recipe=replace(plan.recipe, lora=lora), second=second)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Only:
     """A subset of a seed's scenario, as given to ``--only``: ``faults=0+3,pnodes=2,breaks=0``; '' = the complete scenario."""
@@ -148,6 +162,8 @@ class Only:
     """Upper limit on the number of inference requests in a reduced simulator run."""
     contributors: int | None = None
     """Switch of a simulator run: 1 selects the data-parallel variant of the scenario, :func:`with_contributor_faults`."""
+    lora: int | None = None
+    """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
@@ -176,6 +192,7 @@ class Only:
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
         plan = with_contributor_faults(plan) if self.contributors else plan
+        plan = with_lora(plan) if self.lora else plan
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
         return replace(
@@ -360,7 +377,8 @@ def scenario(seed: int) -> Scenario:
     plan = replace(plan, community=random.Random(f"community {seed}").random() < 0.1)
     plan = replace(plan, released=random.Random(f"released {seed}").random() < 0.1)
     plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
-    return _inference_requests(seed, _columns(seed, _second(seed, plan)))
+    plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
+    return with_lora(plan) if plan.released and random.Random(f"lora {seed}").random() < 0.5 else plan
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:

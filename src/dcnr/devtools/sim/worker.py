@@ -115,6 +115,8 @@ class Executor:
         info = oracle.network.vnodes[task.vnode]
         if not info.parameters:
             raise KernelError(f"{task.vnode} has no state to load")
+        if task.vnode in oracle.network.frozen and (task.source is None or task.hashes):
+            raise Violation("Frozen", f"{task.vnode} is hashed, or is not loaded from its release")
         if task.source is None:
             state = State(vnode=task.vnode, weights=oracle.kernels.initial(task.vnode), version=0, oracle=oracle)
         else:
@@ -338,6 +340,8 @@ class Executor:
         copies = []
         for vnode, state in self._states(task.states).items():
             assert state.oracle is not None
+            if vnode in state.oracle.network.frozen:
+                raise Violation("Frozen", f"{vnode} is copied for a snapshot")
             copy = replace(state, sums={})
             size = state.oracle.network.vnodes[vnode].parameter_bytes
             copies.append((vnode, self._table.put(copy, f"copy {vnode} {state.version}", size)))
