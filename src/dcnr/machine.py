@@ -457,6 +457,8 @@ class FetchRetained(Effect):
     tensors: tuple[TensorRef, ...]
     token: str
     address: str
+    trimmed: bool = False
+    """Whether padding was trimmed, so that axis 1 of the tensors may be shorter than in ``tensors``. Their sizes tell how long it is."""
 
 
 # --- models that a PNode serves ----------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 import numpy as np
+import torch
 from torch import Tensor
 
 from dcnr.compute.philox import signs
@@ -21,6 +22,8 @@ def deviation(ours: Tensor, theirs: Tensor) -> Deviation:
 
     The count sketch (Charikar, Chen and Farach-Colton, 2002) adds every element to one of a few sums, with a random sign.
     """
+    if theirs.shape != ours.shape:  # With trimmed padding, a PNode may have sent a sequence of another length.
+        theirs = torch.full(ours.shape, math.nan)
     sketch = np.zeros(SKETCH)
     norm = difference = 0.0
     finite = True

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import itertools
+import math
 import threading
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
-from dcnr.machine import Handle
+from dcnr.machine import Handle, TensorRef
+from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.runtime.ports import TensorBackend
 
 _STORAGE_DTYPES = {"bfloat16": "uint16"}
@@ -81,3 +84,12 @@ class CountedTable:
         """Number of handles that have not been released; 0 at the end of a process without leaks."""
         with self._lock:
             return len(self._values)
+
+
+def trimmed_to(ref: TensorRef, size_bytes: int) -> TensorRef:
+    """Returns a reference to a tensor [rows, sequence, ...] whose sequence is shortened, as far as needed, to fit ``size_bytes``."""
+    if len(ref.shape) < 2:
+        return ref
+    rows, most, *rest = ref.shape
+    length = size_bytes // (rows * math.prod(rest) * DTYPE_BYTES[ref.dtype])
+    return replace(ref, shape=(rows, min(length, most), *rest))

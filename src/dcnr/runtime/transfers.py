@@ -36,7 +36,7 @@ from dcnr.runtime.durable import pieces
 from dcnr.runtime.ports import Content, Home, ObjectTransfer
 from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.retaining import Retainer
-from dcnr.runtime.tensors import CountedTable
+from dcnr.runtime.tensors import CountedTable, trimmed_to
 
 logger = logging.getLogger(__name__)
 
@@ -214,7 +214,8 @@ class Transfers:
         try:
             for ref in effect.tensors:
                 data = await self._read_retained(effect, Sha256(ref.digest or ""))
-                retained.append(replace(self._tensor(ref, data), digest=ref.digest))
+                sized = trimmed_to(ref, len(data)) if effect.trimmed else ref
+                retained.append(replace(self._tensor(sized, data), digest=ref.digest))
         except (DCNRError, OSError, ValueError) as error:
             for tensor in retained:
                 self._table.release(tensor.handle)

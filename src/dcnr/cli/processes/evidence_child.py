@@ -29,7 +29,7 @@ from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import verify
-from dcnr.runtime.tensors import CountedTable
+from dcnr.runtime.tensors import CountedTable, trimmed_to
 from dcnr.trust.evidence import Evidence, from_file
 from dcnr.trust.receipts import Account
 from dcnr.trust.responses import WrongResponse
@@ -128,8 +128,8 @@ class Rerun:
                 host.loading.downloaded(id, self._table.put(self._objects[sha256]), False)
             case Fetch(id=id):
                 host.inputs.fetched(id, tuple(self._rows(column) for column in self._account.rows))
-            case FetchRetained(id=id, tensors=tensors):
-                host.inputs.fetched(id, tuple(map(self._tensor, tensors)))
+            case FetchRetained(id=id, tensors=tensors, trimmed=trimmed):
+                host.inputs.fetched(id, tuple(self._tensor(ref, trimmed=trimmed) for ref in tensors))
             case Release(handles=handles):
                 for handle in handles:
                     self._table.release(handle)
@@ -157,8 +157,9 @@ class Rerun:
         sha256 = self._account.rows[column][self._microbatch]
         return self._tensor(TensorRef(handle=Handle(0), shape=(self._rows_each, *shape), dtype=dtype, digest=sha256))
 
-    def _tensor(self, ref: TensorRef) -> TensorRef:
+    def _tensor(self, ref: TensorRef, *, trimmed: bool = False) -> TensorRef:
         data = self._objects[Sha256(ref.digest or "")]
+        ref = trimmed_to(ref, len(data)) if trimmed else ref
         tensor = self._table.backend.empty(ref.shape, ref.dtype)
         view = self._table.backend.view(tensor)
         if len(view) != len(data):

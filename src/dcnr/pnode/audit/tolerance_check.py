@@ -82,7 +82,15 @@ class TensorComparer:
             self._reading[id] = then
             address = ",".join(asked.addresses)
             self._host.out.append(
-                FetchRetained(id=id, peer=peer, session=session, tensors=tensors, token=asked.token, address=address)
+                FetchRetained(
+                    id=id,
+                    peer=peer,
+                    session=session,
+                    tensors=tensors,
+                    token=asked.token,
+                    address=address,
+                    trimmed=self._host.network.trims_padding,
+                )
             )
 
         answer = await Asked(fetch)

@@ -106,6 +106,7 @@ class InputFetcher:
                 tensors=tuple(host.expected(tensor.edge, tensor.sha256) for tensor in message.tensors),
                 token=message.token,
                 address=",".join(message.addresses),
+                trimmed=host.network.trims_padding,
             )
         )
 

@@ -129,10 +129,11 @@ class StageScheduler:
         ):
             return FrameStatus.REFUSED, f"no microbatch {frame.microbatch} of step {frame.step} in this session"
         spec, shape = host.expected(frame.edge), frame.tensor.shape
-        fits = (
-            len(shape) == len(spec.shape) and all(0 < s <= w for s, w in zip(shape, spec.shape, strict=True))
-            if host.serving or host.network.trims_padding
-            else shape == spec.shape
+        # In training only the sequence may be shorter: receipts hash a tensor's bytes, from which auditors must be able to tell its shape.
+        free = range(len(shape)) if host.serving else (1,) if host.network.trims_padding else ()
+        fits = len(shape) == len(spec.shape) and all(
+            0 < size <= most if axis in free else size == most
+            for axis, (size, most) in enumerate(zip(shape, spec.shape, strict=True))
         )
         if not fits or frame.tensor.dtype != spec.dtype:
             edge = host.network.definition.edges[frame.edge]
