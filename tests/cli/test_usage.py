@@ -46,7 +46,7 @@ def test_help_is_short() -> None:
     for path in ([], ["nodes"], ["session", "verify"], ["train"]):
         assert "env var" not in dcnr(*path, "--help").stdout, path
     train = dcnr("train", "--help").stdout
-    assert len(train.splitlines()) < 105
+    assert len(train.splitlines()) < 120
     assert "--lr" in train
     for option in BUILT.keys() - {"--exact"}:
         assert f"{option} " not in train, "it has one value, which is the default"
@@ -187,7 +187,7 @@ def test_contract_defaults_and_built_values_pass(options: list[str]) -> None:
         ),
         (["model", "analyze", "x.yaml", "--momentum", "0.9"], "--momentum 0.9 has no effect with --optimizer adamw"),
         (
-            ["model", "analyze", "examples/mlp.yaml", "--batch-size", "6"],
+            ["model", "analyze", "examples/mlp.yaml", "--batch-size", "6", "--microbatches", "4"],
             "--batch-size 6 is not divisible by 4 microb",
         ),
         (["plan", "x", "--weight-gradients", "late"], "--weight-gradients must be step or microbatch, found 'late'"),
@@ -367,7 +367,7 @@ TRAIN = ["train", MLP, "--data", "README.md", "--steps", "1"]
         (["train", MLP, "--data", "nofile.csv", "--steps", "1"], "file not found: nofile.csv"),
         (["train", MLP, "--data", "no/*.txt", "--steps", "1"], "no/*.txt: file, folder or match not found"),
         ([*TRAIN, "--tokenizer", "no.json"], "tokenizer no.json: neither bpe:N nor bytes nor a readable"),
-        ([*TRAIN, "--batch-size", "6"], "--batch-size 6 is not divisible by 4 microbatches"),
+        ([*TRAIN, "--batch-size", "6", "--microbatches", "4"], "--batch-size 6 is not divisible by 4 microbatches"),
         ([*TRAIN, "--schedule", "sine"], "--schedule must be cosine, linear, wsd or constant, found 'sine'"),
         ([*TRAIN, "--data-from", "http://x/"], "--data-from takes HOST"),
         (["plan", "nofile.yaml"], "file not found: nofile.yaml"),

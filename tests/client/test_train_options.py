@@ -9,9 +9,11 @@ import pytest
 from dcnr.cli.main import parser
 from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
+from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
+from dcnr.model.lora import LoRA
 from dcnr.session.options import options_of
-from dcnr.session.recipe import Recipe, RecipeOptions
+from dcnr.session.recipe import AdamW, Linear, Recipe, RecipeOptions
 
 
 @pytest.mark.parametrize("name", options_of(TrainOptions))
@@ -39,3 +41,49 @@ def test_options_of_the_recipe_reach_it() -> None:
 def test_an_unknown_keyword_names_the_method() -> None:
     with pytest.raises(TypeError, match=r"AsyncClient\.train\(\) got an unexpected keyword argument 'lr'"):
         asyncio.run(AsyncClient.train(None, "model", "data", lr=0.1))
+
+
+def chats(examples, mean_tokens=200.0):
+    return DataSize(train=examples, validation=3, mean_tokens=mean_tokens, chat=True)
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, (8, 4)),
+        ({"batch_size": 32}, (32, 4)),
+        ({"batch_size": 2}, (2, 2)),
+        ({"batch_size": 9}, (9, 3)),
+        ({"batch_size": 7}, (7, 1)),
+        ({"microbatches": 2}, (8, 2)),
+        ({"microbatches": 3}, (9, 3)),
+    ],
+)
+def test_batch_size_and_microbatches_follow_each_other(given, expected) -> None:
+    recipe = TrainOptions("model", "data", steps=1, **given).recipe()
+    assert (recipe.batch_size, recipe.microbatches) == expected
+
+
+@pytest.mark.parametrize("examples", [1, 5, 47, 380, 5_000, 49_500])
+def test_lora_needs_no_other_option(examples) -> None:
+    recipe = TrainOptions("model", "data", lora=LoRA()).recipe(chats(examples))
+    assert (recipe.gradient_bits, recipe.rows) == (8, 1)
+    assert recipe.batch_size <= examples <= recipe.steps * recipe.batch_size
+    assert examples < 47 or 50 <= recipe.steps <= 800
+    assert 3e-4 <= recipe.optimizer.lr <= 1e-3
+    assert 1 <= recipe.schedule.warmup <= recipe.steps / 10
+    assert recipe.eval_every % recipe.checkpoint_every == 0
+    assert recipe.steps / recipe.eval_every <= 5
+
+
+def test_only_short_examples_share_a_microbatch() -> None:
+    options = TrainOptions("model", "data", steps=1, batch_size=64)
+    assert [options.recipe(chats(100, mean)).rows for mean in (5, 40, 90, 500)] == [16, 4, 2, 1]
+
+
+def test_what_the_user_chose_beats_the_defaults_of_lora() -> None:
+    chosen = {"steps": 40, "batch_size": 6, "microbatches": 2, "gradient_bits": 0, "eval_every": 0, "eval_batches": 1}
+    chosen |= {"optimizer": AdamW(lr=0.1, weight_decay=0.5), "schedule": Linear(), "lora": LoRA(4)}
+    assert TrainOptions("model", "data", **chosen).recipe(chats(100)) == Recipe(**chosen)
+    partly = TrainOptions("model", "data", **chosen, unchosen=("lr", "warmup")).recipe(chats(100))
+    assert (partly.optimizer, partly.schedule) == (AdamW(lr=1e-3, weight_decay=0.5), Linear(warmup=2))

@@ -15,6 +15,7 @@ from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, Optimize
 from dcnr.cli.parsing import make_optimizer, read_network
 from dcnr.cli.show.figures import as_json, print_figures
 from dcnr.cli.show.output import command, print_fields, print_json, print_result, print_table, say
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
@@ -185,9 +186,8 @@ def analyze(
     """
     from dcnr.model.rewrite import TRAINING, rewritten
     from dcnr.model.statistics import figures
-    from dcnr.session.recipe import Recipe
 
-    recipe = Recipe(steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options)
+    recipe = TrainOptions("", "", steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options).recipe()
     network = read_network(file)
     if rewrites:
         network = rewritten(network, TRAINING)

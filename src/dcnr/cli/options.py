@@ -32,6 +32,18 @@ OptimizerOption = Annotated[
 MomentumOption = Annotated[
     float | None, typer.Option("--momentum", help="Momentum of sgd and muon. Default: 0.95 for muon, 0 for sgd.")
 ]
+LoraOption = Annotated[
+    bool,
+    typer.Option("--lora", help="Train low-rank adapters on a release's frozen weights. It needs no other option."),
+]
+LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Rank of the adapters. Default: 8.")]
+LoraAlphaOption = Annotated[
+    float | None, typer.Option("--lora-alpha", help="Adapters are scaled by alpha / rank. Default: twice the rank.")
+]
+LoraTargetsOption = Annotated[
+    str,
+    typer.Option("--lora-targets", metavar="NAME,...", help="Some of q, k, v, o, up, gate and down. Default: all."),
+]
 
 # --- of data -------------------------------------------------------------------------------------------------
 

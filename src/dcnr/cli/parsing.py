@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.config import GROUP_SECRET_DIGITS, LIMITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, parse_invite
+from dcnr.model.lora import LoRA
 
 if TYPE_CHECKING:
     from dcnr.model.graph import Definition
@@ -157,6 +158,13 @@ def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
             raise UsageError(f"--betas takes two numbers separated by a comma, found {betas!r}") from None
         given["betas"] = (first, second)
     return OPTIMIZERS[kind](**given)
+
+
+def make_lora(wanted: bool, rank: int | None, alpha: float | None, targets: str) -> LoRA | None:
+    """Builds the LoRA settings from ``--lora`` and its three options, each of which implies it. Raises :class:`UsageError`."""
+    if not wanted and rank is None and alpha is None and not targets:
+        return None
+    return LoRA(LoRA().rank if rank is None else rank, alpha, targets)
 
 
 def parse_hosts(text: str) -> tuple[str, ...]:

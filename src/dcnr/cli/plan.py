@@ -13,6 +13,7 @@ from dcnr.cli.flags import headings, training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, parse_size, read_network
 from dcnr.cli.show.output import Verbose, command, duration, number, print_fields, print_json, print_table, say, size
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 
 if TYPE_CHECKING:
@@ -154,10 +155,9 @@ def plan(
     from dcnr.model.rewrite import TRAINING, rewritten
     from dcnr.orchestrator.audit.pipeline.twins import paired
     from dcnr.orchestrator.placement.search import solve
-    from dcnr.session.recipe import Recipe
 
     redundancy = options.pop("redundancy")
-    recipe = Recipe(steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options)
+    recipe = TrainOptions("", "", steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options).recipe()
     from_file = Path(model).is_file()
     written = read_network(Path(model)) if from_file else None
     candidates = None if pnodes is None else read_pnodes(pnodes)

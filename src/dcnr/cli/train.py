@@ -14,25 +14,31 @@ from dcnr.cli.options import (
     DataFromOption,
     JsonOption,
     LogDirOption,
+    LoraAlphaOption,
+    LoraOption,
+    LoraRankOption,
+    LoraTargetsOption,
     MomentumOption,
     NetworkOption,
     OptimizerOption,
     SkipOption,
     YesOption,
 )
-from dcnr.cli.parsing import make_optimizer, parse_columns, parse_names, read_model
+from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, parse_names, read_model
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
-from dcnr.session.options import DATA, EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.session.recipe import SCHEDULES, Optimizer, Recipe, Schedule
+from dcnr.model.lora import lora_in
+from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
+from dcnr.session.recipe import SCHEDULES, Schedule
 
 BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
 NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", "best", "portable")}
 """All known values of ``--mode`` and ``--exact``, reserved ones included, to tell "not supported yet" from a typo."""
+NO_LENGTH = "give --steps N or --epochs N"
 
 
 def refuse_unbuilt(option: str, value: object) -> None:
@@ -44,8 +50,10 @@ def refuse_unbuilt(option: str, value: object) -> None:
     raise NotInThisVersion(f"{option} {value} is not supported in this version")
 
 
-def refuse_idle(recipe: Recipe, steps: int | None, batches: int | None) -> None:
-    """Raises :class:`UsageError` for an option that has no effect because of another one. ``steps``, ``batches``: ``None`` if not given."""
+def refuse_idle(options: TrainOptions) -> None:
+    """Raises :class:`UsageError` for an invalid option, and for one that has no effect because of another one."""
+    recipe, steps, batches = options.recipe(), options.steps, options.eval_batches
+    evaluates = options.lora is not None if options.eval_every is None else options.eval_every > 0
     recipe.check_delay()
     schedule = recipe.schedule
     if steps is not None and schedule.warmup > steps:
@@ -56,9 +64,9 @@ def refuse_idle(recipe: Recipe, steps: int | None, batches: int | None) -> None:
         raise UsageError(f"--min-lr {schedule.min_lr:g} has no effect with --schedule constant, which stays at --lr")
     if recipe.clip_scope != "network" and recipe.clip_norm == 0:
         raise UsageError(f"--clip-scope {recipe.clip_scope} has no effect with --clip-norm 0, which disables clipping")
-    if batches is not None and not recipe.eval_every:
+    if batches is not None and not evaluates:
         raise UsageError(f"--eval-batches {batches} has no effect without --eval-every")
-    if (top_k := recipe.eval_top_k) and not recipe.eval_every:
+    if (top_k := recipe.eval_top_k) and not evaluates:
         raise UsageError(
             f"--eval-top-k {top_k} needs --eval-every. To evaluate later, use `dcnr session validate ID --top-k {top_k}`"
         )
@@ -67,6 +75,7 @@ def refuse_idle(recipe: Recipe, steps: int | None, batches: int | None) -> None:
 @headings(
     {
         DATA: "data column classes skip_unreadable data_from",
+        FINE_TUNING: "lora lora_rank lora_alpha lora_targets",
         LENGTH: "",
         OPTIMIZER: "lr schedule warmup min_lr optimizer weight_decay betas eps momentum",
         MODEL: "",
@@ -105,8 +114,14 @@ def train(
             hidden=True, help="Number of PNodes that train each VNode at the same time; this version has only 1."
         ),
     ] = 1,
+    lora: LoraOption = False,
+    lora_rank: LoraRankOption = None,
+    lora_alpha: LoraAlphaOption = None,
+    lora_targets: LoraTargetsOption = "",
     optimizer: OptimizerOption = "adamw",
-    lr: Annotated[float, typer.Option(help="Peak learning rate.")] = Optimizer().lr,
+    lr: Annotated[
+        float | None, typer.Option(help="Peak learning rate. Default: 0.0003; with LoRA up to 0.001.")
+    ] = None,
     betas: Annotated[
         str | None,
         typer.Option(metavar="B1,B2", help="Decay rates of adamw, adam and muon. Default: 0.9,0.999."),
@@ -121,7 +136,9 @@ def train(
             autocompletion=lambda: list(SCHEDULES),
         ),
     ] = Schedule().kind,
-    warmup: Annotated[int, typer.Option(min=0, help="Steps of linear warm-up, at most --steps.")] = Schedule().warmup,
+    warmup: Annotated[
+        int | None, typer.Option(min=0, help="Steps of linear warm-up. Default: 0; with LoRA 5 % of the steps.")
+    ] = None,
     min_lr: Annotated[
         float, typer.Option(help="Learning rate after the last step; not with --schedule constant.")
     ] = Schedule().min_lr,
@@ -152,7 +169,7 @@ def train(
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
 
-    steps, precision, batches = options["steps"], options["precision"], options["eval_batches"]
+    steps, precision = options["steps"], options["precision"]
     for option, value in {"--mode": mode, "--exact": options["exact"], "--replicas": replicas}.items():
         refuse_unbuilt(option, value)
     if precision and precision not in PRECISIONS:
@@ -163,18 +180,25 @@ def train(
             "Run `dcnr session follow ID --log-dir DIR` later: it writes all steps"
         )
     columns = parse_columns(column or ())
-    if (steps is None) == (options["epochs"] is None):
-        raise UsageError("give --steps N or --epochs N" + ("" if steps is None else ", not both"))
+    if steps is not None and options["epochs"] is not None:
+        raise UsageError("give --steps N or --epochs N, not both")
     options = {name: value for name, value in options.items() if value is not None} | {
         "optimizer": make_optimizer(
             optimizer, lr=lr, betas=betas, eps=eps, weight_decay=weight_decay, momentum=momentum
         ),
-        "schedule": Schedule(kind=schedule, warmup=warmup, min_lr=min_lr),
+        "schedule": Schedule(kind=schedule, warmup=warmup or 0, min_lr=min_lr),
+        "lora": make_lora(lora, lora_rank, lora_alpha, lora_targets),
+        "unchosen": [name for name, value in (("lr", lr), ("warmup", warmup)) if value is None],
     }
     # Report mistakes in options and files before a missing network.
-    refuse_idle(TrainOptions(model, data, **options).recipe(), steps, batches)
     check_name(options["name"])
+    # Only the network knows whether a release is an adapter, which implies --lora.
+    undecided = options["lora"] is None and steps is None and "epochs" not in options
+    if not undecided:
+        refuse_idle(TrainOptions(model, data, **options))
     written = read_model(model)
+    if undecided and not isinstance(written, str):
+        raise UsageError(NO_LENGTH)
     from_files = is_files(data)
     if from_files:
         check_reading([data], ReadOptions(tokenizer=options.get("tokenizer") or "bytes", classes=parse_names(classes)))
@@ -184,6 +208,10 @@ def train(
         prepare(log_dir)
     with open_client(network, data_from, "" if from_files else data) as net:
         if isinstance(written, str):
+            if undecided:
+                known = net.named_release(options["init_from"] or written)
+                if known is None or lora_in(known.release.rewrites) is None:
+                    raise UsageError(f"{NO_LENGTH}, or --lora, which chooses them")
             written = with_hub(net, written, yes)
         with progress_bar() as progress:
             run = net.train(

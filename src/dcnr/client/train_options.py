@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, fields
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING
 
+from dcnr.client import defaults
+from dcnr.client.defaults import DataSize
 from dcnr.errors import UsageError
 from dcnr.model.lora import LoRA
-from dcnr.session.options import DATA, LENGTH, MODEL, option, options_of
+from dcnr.session.options import DATA, LENGTH, MODEL, derived, option, options_of
 from dcnr.session.recipe import Optimizer, Recipe, RecipeOptions, Schedule
 
 if TYPE_CHECKING:
     from dcnr.client.ports import DataSource, Model, Progress
     from dcnr.session.columns import Wanted
+
+_INHERITED = options_of(RecipeOptions)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +28,9 @@ class TrainOptions(RecipeOptions):
 
     ``model``: a graph, a model file, a registered model, or a release, whose weights are then the initial ones.
     ``data``: files, a dict of arrays, or the name or handle of a dataset.
+    ``lora``: train adapters (``dcnr.LoRA``) on the frozen weights of a release. Steps, batches, learning rate, warm-up and evaluation then
+    have defaults that follow from the data. ``unchosen`` (``lr``, ``warmup``) keeps these two defaults although ``optimizer`` or
+    ``schedule`` is given. A release that is an adapter is trained further with its own settings.
     ``columns`` maps inputs, and targets of losses, to columns of the dataset, as in ``{"x": "input_ids"}``. Several columns of new data can
     be one input, see :meth:`add_data`, which also describes ``classes``, ``skip_unreadable`` and ``on_progress``.
     ``told`` is called with a warning about each column that is read although neither the model nor ``columns`` names it, and about what may
@@ -36,12 +43,18 @@ class TrainOptions(RecipeOptions):
     steps: int | None = option(None, LENGTH, "Number of optimizer updates.", min=1)
     epochs: int | None = option(None, LENGTH, "Passes over the data, in place of --steps.", min=1)
     name: str = option("", "", "A name for the session, usable as its id.")
+    batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
+    microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
+    gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 with LoRA, else 0")  # type: ignore[assignment]
+    eval_every: int | None = derived(_INHERITED["eval_every"], "0; with LoRA a fifth of the steps")  # type: ignore[assignment]
+    eval_batches: int | None = derived(_INHERITED["eval_batches"], "4; with LoRA 64 examples")  # type: ignore[assignment]
     tokenizer: str | None = option(
         None, DATA, "For text files: bpe:N, bytes or a tokenizer file. Default: bpe of the model's vocabulary."
     )
     optimizer: Optimizer | None = None
     schedule: Schedule | None = None
     lora: LoRA | None = None
+    unchosen: Collection[str] = ()
     init_from: str = option(
         "",
         MODEL,
@@ -60,19 +73,50 @@ class TrainOptions(RecipeOptions):
     told: Callable[[str], None] = logging.getLogger("dcnr.client.connect").warning
     on_progress: Progress | None = None
 
-    def recipe(self) -> Recipe:
-        """Returns the recipe, with 1 step in place of ``epochs`` and no columns, which both depend on the data. Raises :class:`UsageError`."""
-        steps, epochs = self.steps, self.epochs
-        if (steps is None) == (epochs is None):
+    def recipe(self, data: DataSize | None = None) -> Recipe:
+        """Returns the recipe, without columns, with the defaults (:mod:`dcnr.client.defaults`) for a dataset of this size. Without
+        ``data`` it only serves for checks, and has 1 step in place of ``epochs``. Raises :class:`UsageError`."""
+        steps, epochs, lora = self.steps, self.epochs, self.lora is not None
+        if (steps is None) == (epochs is None) and (steps is not None or not lora):
             raise UsageError("expected either steps or epochs" + ("" if steps is None else ", found both"))
         if epochs is not None and (type(epochs) is not int or epochs < 1):
             raise UsageError(f"epochs must be an integer of at least 1, found {epochs!r}", argument="epochs")
-        return Recipe(
+        chosen = {one.name: value for one in fields(RecipeOptions) if (value := getattr(self, one.name)) is not None}
+        batch, chosen["microbatches"] = defaults.batches(self.batch_size, self.microbatches, data, lora=lora)
+        if lora and self.weight_gradients == "step":
+            chosen.setdefault("gradient_bits", 8)
+        recipe = Recipe(
             steps=1 if steps is None else steps,
             optimizer=self.optimizer or Optimizer(),
             schedule=self.schedule or Schedule(),
             lora=self.lora,
-            **{one.name: getattr(self, one.name) for one in fields(RecipeOptions)},
+            **chosen | {"batch_size": batch},
+        )
+        if data is None:
+            return recipe
+        if steps is None:
+            epochs = epochs or defaults.lora_epochs(data, batch)
+            recipe = replace(recipe, steps=max(-(-epochs * data.train // batch), 1))
+            if (warmup := recipe.schedule.warmup) > recipe.steps:
+                raise UsageError(
+                    f"warmup {warmup} is longer than the {recipe.steps} steps of epochs {epochs}", argument="warmup"
+                )
+        return self._for_lora(recipe, data) if lora else recipe
+
+    def _for_lora(self, recipe: Recipe, data: DataSize) -> Recipe:
+        """Returns the recipe with LoRA's learning rate, warm-up and evaluation, where none was chosen."""
+        steps, optimizer, schedule = recipe.steps, recipe.optimizer, recipe.schedule
+        if self.optimizer is None or "lr" in self.unchosen:
+            optimizer = replace(optimizer, lr=defaults.lora_learning_rate(steps))
+        if self.schedule is None or "warmup" in self.unchosen:
+            schedule = replace(schedule, warmup=defaults.lora_warmup(steps))
+        every = defaults.lora_eval_every(data, steps, recipe.checkpoint_every)
+        return replace(
+            recipe,
+            optimizer=optimizer,
+            schedule=schedule,
+            eval_every=every if self.eval_every is None else self.eval_every,
+            eval_batches=self.eval_batches or defaults.lora_eval_batches(recipe.batch_size),
         )
 
 

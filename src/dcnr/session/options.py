@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 DATA, LENGTH, OPTIMIZER, MODEL = "Data", "Length and batches", "Optimizer", "Model"
-EVALUATION, PARALLELISM = "Checkpoints and evaluation", "Parallelism"
+EVALUATION, PARALLELISM, FINE_TUNING = "Checkpoints and evaluation", "Parallelism", "LoRA"
 """Headings of ``dcnr train --help``."""
 
 
@@ -23,6 +23,12 @@ def option(default: T, heading: str, help: str, *, before: object = MISSING, uns
     return declared
 
 
+def derived(declared: Field[Any], default: str) -> Any:
+    """Declares an inherited training option again with the default ``None``, which stands for the value that ``default`` describes."""
+    about = {**declared.metadata, "help": f"{declared.metadata['help']} Default: {default}.", "unset": True}
+    return field(default=None, metadata=about)
+
+
 def added(default: T, *, before: T) -> T:
     """Declares a field of the recipe that the first version of DCNR lacks. ``before`` is the value that matches that version's behavior: a
     record or request without the field means this value, and this value is not written, so that the first version can read the recipe."""
@@ -32,5 +38,6 @@ def added(default: T, *, before: T) -> T:
 
 def options_of(kind: type) -> dict[str, Field[Any]]:
     """Returns the fields of a dataclass that :func:`option` has declared, by name: its own first, then the inherited ones."""
-    ordered = sorted(fields(kind), key=lambda one: one.name not in kind.__annotations__)
+    inherited = {name for base in kind.__mro__[1:] for name in getattr(base, "__annotations__", ())}
+    ordered = sorted(fields(kind), key=lambda one: one.name in inherited)
     return {one.name: one for one in ordered if "help" in one.metadata}

@@ -158,10 +158,7 @@ class RecipeOptions:
 
     batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
     microbatches: int = option(
-        4,
-        LENGTH,
-        "Microbatches per step (gradient accumulation), which keep all PNodes busy; must divide --batch-size.",
-        min=1,
+        4, LENGTH, "Parts of a step that are computed in parallel; must divide --batch-size.", min=1
     )
     context: int = option(
         0,
@@ -178,10 +175,8 @@ class RecipeOptions:
     checkpoint_every: int = option(
         20, EVALUATION, "Maximum steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
     )
-    eval_every: int = option(
-        0, EVALUATION, "Evaluate the first checkpoint at or after every N steps; 0 = never.", min=0
-    )
-    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", unset=True, min=1)
+    eval_every: int = option(0, EVALUATION, "Evaluate a checkpoint every N steps; 0 = never.", min=0)
+    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", min=1)
     eval_top_k: int = option(
         0,
         EVALUATION,
@@ -193,7 +188,7 @@ class RecipeOptions:
     )
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
     gradient_bits: int = option(
-        0, PARALLELISM, "8 or 16: data-parallel training with quantized gradients; 0: pipeline-parallel.", before=0
+        0, PARALLELISM, "8 or 16: data-parallel, with quantized gradients; 0: pipeline-parallel.", before=0
     )
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
     = no quantization. Sums of integers do not depend on their order."""
