@@ -21,13 +21,14 @@ from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, Us
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
+from dcnr.model.lora import LoRA, check_base, lora_in
+from dcnr.model.rewrite import rewritten
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.runtime.keywords import method_of
 from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.columns import Choice, Wanted
 from dcnr.session.dataset import Manifest
-from dcnr.session.fit import context_of, fitted
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import check_name
 
@@ -210,7 +211,8 @@ class AsyncClient(ReleaseRequests):
         model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
         check_name(name)
-        recipe = options.recipe()
+        if options.steps is not None or options.epochs is not None:  # Otherwise the release may be an adapter.
+            options.recipe()
         model_name = ""
         try:
             network, definition = await self._register_model(model, precision)
@@ -223,18 +225,31 @@ class AsyncClient(ReleaseRequests):
                 written = replace(written, param_precision=written.param_precision or written.precision)
             network, definition = await self._register_model(written, precision)
             init_from, model_name = init_from or release.id, release.model_name
+        if init_from:
+            options = await self._with_adapter_of(init_from, options)
+        if rewrites := options.recipe().rewrites:  # These checks come before data are prepared.
+            check_base(options.lora, init_from, definition.name)
+            rewritten(analyse(definition), rewrites)
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
-        fitter = DataFitter(client=self, written=definition, recipe=recipe, options=options, learned=learned)
+        fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
         if isinstance(data, str) and not is_files(data):
             dataset, choice = await fitter.stored(data)
         else:
             dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
-        recipe = fitted(replace(recipe, columns=choice.columns), Manifest.from_bytes((await self.dataset(dataset))[1]))
-        if options.epochs is not None:
-            recipe = await self._with_epochs(recipe, options.epochs, network, dataset, notify)
+        manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
+        recipe = fitter.recipe(choice, manifest)
+        if options.steps is None:
+            rows = fitter.size(manifest).train
+            epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)
+            notify(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {recipe.steps:,} steps")
+        if recipe.lora is not None:
+            notify(
+                f"LoRA: {recipe.lora}; learning rate {recipe.optimizer.lr:g}, "
+                f"{recipe.batch_size} examples per step in {recipe.microbatches} microbatches"
+            )
         run = await self._create_awaiting_pnodes(
             lambda: self.create_session(network, dataset, recipe, init_from, name), notify
         )
@@ -243,21 +258,11 @@ class AsyncClient(ReleaseRequests):
             notify(remark)
         return run
 
-    async def _with_epochs(
-        self, recipe: Recipe, epochs: int, network: NetworkId, dataset: DatasetId, notify: Callable[[str], None]
-    ) -> Recipe:
-        """Returns the recipe with as many steps as ``epochs`` passes over the training examples take."""
-        manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
-        analysed = analyse((await self.network(network))[1])
-        rows = manifest.rows("train", context_of(analysed, manifest, recipe))
-        steps = -(-epochs * rows // recipe.batch_size)
-        if recipe.schedule.warmup > steps:
-            raise UsageError(
-                f"warmup {recipe.schedule.warmup} is longer than the {steps} steps of epochs {epochs}",
-                argument="warmup",
-            )
-        notify(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {steps:,} steps")
-        return replace(recipe, steps=steps)
+    async def _with_adapter_of(self, source: str, options: TrainOptions) -> TrainOptions:
+        """Returns the options with the LoRA settings of ``source``, if that is an adapter release and the user has chosen no others."""
+        release = await self.named_release(source)
+        own = None if release is None else lora_in(release.release.rewrites)
+        return replace(options, lora=own) if own is not None and options.lora in (None, LoRA()) else options
 
     async def _create_awaiting_pnodes(
         self, create: Callable[[], Awaitable[AsyncRun]], notify: Callable[[str], None]

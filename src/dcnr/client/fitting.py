@@ -6,12 +6,13 @@ import asyncio
 import glob
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dcnr.client import chat_examples, numbering
 from dcnr.client.background import in_background
+from dcnr.client.defaults import DataSize
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.train_options import TrainOptions
@@ -23,7 +24,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
 from dcnr.session.columns import Choice, applied, made_of_several
 from dcnr.session.dataset import Column, Manifest, listed
-from dcnr.session.fit import columns_for, context_of, conversions, fitted
+from dcnr.session.fit import columns_for, context_of, conversions, declared_length, fitted
 from dcnr.session.numbering import Learned
 from dcnr.session.recipe import Recipe
 
@@ -40,12 +41,9 @@ class DataFitter:
     client: Requests
     written: Definition
     """The definition of the model to train as the user wrote it, which still says which dataset columns it reads."""
-    recipe: Recipe
     options: TrainOptions
     learned: Learned | None
     """Tokenizer and class numbers of the initial weights, if these come from a session or a release."""
-    completed: Callable[[Recipe, Manifest], Recipe] = fitted
-    """Returns the recipe with what depends on the dataset. The result is checked against new data before they are uploaded."""
 
     async def added(self, toolkit: Toolkit, source: DataSource, definition: Definition) -> tuple[DatasetId, Choice]:
         """Prepare a new session's files or arrays, and upload them if they fit the model, whose registered form is ``definition``."""
@@ -58,7 +56,7 @@ class DataFitter:
             named=(*(entry.column for entry in read.inputs), *(cost.target for cost in read.costs)),
             columns=made,
             chat_columns=columns,
-            context=self.recipe.context,
+            context=options.context,
             classes=classes,
             skip_unreadable=options.skip_unreadable,
         )
@@ -92,7 +90,7 @@ class DataFitter:
                 options.told(f"read as: {_needed(changed)}, as the model needs it")
             manifest = Manifest.from_bytes(prepared.manifest)
         if definition.costs:
-            context_of(analysed, manifest, self._recipe(choice, manifest))
+            context_of(analysed, manifest, self.recipe(choice, manifest))
             if manifest.tokenizer is None:
                 await asyncio.to_thread(check_values, analysed, choice.columns, manifest, prepared.objects)
         choice = self._checked(choice, manifest)
@@ -129,7 +127,7 @@ class DataFitter:
             name = f"{manifest.name[:80]} for {self.written.name[:80]}, from {dataset[:12]}"
             plan = planned(manifest, needs, name)
             if self.written.costs:
-                context_of(analyse(self.written), plan, self._recipe(choice, plan))
+                context_of(analyse(self.written), plan, self.recipe(choice, plan))
             copy = await existing(self.client.data, plan)
             dataset = copy or await converted(self.client.data, manifest, plan, options.on_progress)
             new = "" if copy else "new "
@@ -139,8 +137,13 @@ class DataFitter:
                 options.told(f"{name}: {meaning}")
         return dataset, choice
 
-    def _recipe(self, choice: Choice, manifest: Manifest) -> Recipe:
-        return self.completed(replace(self.recipe, columns=choice.columns), manifest)
+    def recipe(self, choice: Choice, manifest: Manifest) -> Recipe:
+        """Returns the session's recipe, with all that depends on the dataset."""
+        return fitted(replace(self.options.recipe(self.size(manifest)), columns=choice.columns), manifest)
+
+    def size(self, manifest: Manifest) -> DataSize:
+        context = (self.options.context or declared_length(self.written)) if manifest.kind == "text" else 0
+        return DataSize.of(manifest, context)
 
     def _checked(self, choice: Choice, manifest: Manifest) -> Choice:
         return numbering.checked(self.learned, self.written, choice, manifest)

@@ -77,6 +77,15 @@ def _targets(given: str | Sequence[str]) -> tuple[str, ...]:
     return () if len(chosen) == len(TARGETS) else tuple(name for name in TARGETS if name in chosen)
 
 
+def check_base(lora: LoRA | None, source: str, model: str) -> None:
+    """Raises :class:`UsageError` for LoRA in a session that has no ``source`` of initial weights."""
+    if lora is not None and not source:
+        raise UsageError(
+            f"lora needs trained weights, but {model!r} is a model without any: name a release, such as a model on the Hugging Face Hub",
+            argument="lora",
+        )
+
+
 def is_lora(rewrite: str) -> bool:
     """Whether the graph rewrite of this name inserts LoRA adapters."""
     return rewrite.startswith(_PREFIX)

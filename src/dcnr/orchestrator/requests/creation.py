@@ -18,7 +18,7 @@ from dcnr.errors import (
 )
 from dcnr.ids import DatasetId
 from dcnr.model.compatibility import recorded, required
-from dcnr.model.lora import LoRA, is_lora, lora_in
+from dcnr.model.lora import LoRA, check_base, is_lora, lora_in
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
@@ -114,12 +114,7 @@ class Creation:
         if recipe.mode != "exact":
             raise NotInThisVersion(f"mode {recipe.mode!r} is not supported in this version")
         recipe.check_delay()
-        if recipe.lora is not None and not message.init_from:
-            raise UsageError(
-                f"lora: adapters need trained weights, but {network.definition.name!r} is a model without any: name a release, such as "
-                "a model on the Hugging Face Hub",
-                argument="lora",
-            )
+        check_base(recipe.lora, message.init_from, network.definition.name)
         check_name(message.name)
         if any(message.name == other.definition.name for other in self._sessions.networks.values()):
             raise UsageError(f"name: {message.name!r} is the name of a model, choose another one", argument="name")
