@@ -9,10 +9,11 @@ import pytest
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import MetricSpec
-from dcnr.model.memory import edge_bytes, memory, unit_cost
+from dcnr.model.lora import LoRA
+from dcnr.model.memory import contributor_bytes, edge_bytes, memory, state_bytes, unit_cost
 from dcnr.model.node_type import HEAD_CHUNK, TensorSpec, taken
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.model.templates import mlp
+from dcnr.model.templates import gpt, mlp
 from dcnr.model.types import CATALOGUE, normalise_config
 from tests.model.test_analysis import tied
 
@@ -165,3 +166,19 @@ def test_the_outputs_of_a_broadcast_use_the_memory_of_its_input():
         return memory(network, network.vnodes, rows=8, window=2, training=True).activations
 
     assert activations(explicit=True) == activations(explicit=False) > 0
+
+
+def test_frozen_weights_count_once_and_have_no_gradient_optimizer_state_or_snapshot():
+    base = rewritten(analyse(gpt(layers=2, dim=64, heads=2, vocab=512, context=16).definition()), TRAINING)
+    network = rewritten(base, [LoRA().rewrite])
+    frozen, adapters = 4 * base.parameter_count, 4 * (network.parameter_count - base.parameter_count)
+    host = memory(network, network.order, rows=1, window=1, training=True, weight_gradients="step")
+    assert (host.weights, host.gradients, host.optimizer) == (frozen + adapters, adapters, 2 * adapters)
+    assert host.snapshot == state_bytes(network, network.order, optimizer="adamw", momentum=0.0) == 3 * adapters
+
+    def contributor(**options):
+        return contributor_bytes(network, **{"rows": 1, "threads": 1, **options})
+
+    assert contributor(threads=2) - contributor() == host.activations + host.transient + adapters
+    assert contributor(delay=1) - contributor() == 2 * adapters
+    assert contributor(updates=True) == 3 * adapters

@@ -13,7 +13,7 @@ import pytest
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.model.memory import edge_bytes, memory, unit_cost
+from dcnr.model.memory import BACKWARD_WORK, edge_bytes, memory, unit_cost
 from dcnr.model.network import Network
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.placement import cost, search
@@ -76,7 +76,7 @@ def slowest_s(problem: Problem, spots: dict[VNodeId, PeerId]) -> float:
     seconds = dict.fromkeys(speed, 0.0)
     for groups in network.placement_units():
         peer = spots[network.groups[groups[0]].vnodes[0]]
-        seconds[peer] += unit_cost(network, groups) * problem.rows * cost.BACKWARD_WORK / speed[peer]
+        seconds[peer] += unit_cost(network, groups) * problem.rows * BACKWARD_WORK / speed[peer]
     for index, edge in enumerate(network.definition.edges):
         if spots[edge.source] != spots[edge.target]:
             frames = 2 if index in network.gradient_edges else 1

@@ -14,9 +14,9 @@ import numpy as np
 
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.memory import edge_bytes, unit_cost
+from dcnr.model.memory import BACKWARD_WORK, edge_bytes, unit_cost
 from dcnr.model.network import Network
-from dcnr.orchestrator.placement.cost import BACKWARD_WORK, CUT, CUTS_MOST, FRAME_S, KERNEL_SHARE
+from dcnr.orchestrator.placement.cost import CUT, CUTS_MOST, FRAME_S, KERNEL_SHARE
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, Placement, Problem
 from dcnr.orchestrator.placement.search import STAY_FACTOR, solve
 from tests.orchestrator.test_placement import a_chain, a_problem, candidates, need, slowest_s, solved

@@ -13,6 +13,10 @@ from dcnr.model.types import CATALOGUE, orthogonalised
 ELEMENT_FLOPS = 32
 """Time that an elementwise kernel takes per input element, in matrix multiplication FLOPs (measured on one CPU thread, forward and
 backward: add 21, layernorm 36, cross entropy and gelu 46)."""
+BACKWARD_WORK = 3.0
+"""A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
+FROZEN_WORK = 2.0
+"""Forward passes that a training step costs in a layer with frozen weights, whose backward pass computes no weight gradient."""
 
 
 def mb(size_bytes: int) -> str:
@@ -30,7 +34,7 @@ class Memory:
     """Bytes of the gradient accumulators: one per node that uses a trainable parameter, and as many again per step of update delay."""
     optimizer: int
     snapshot: int
-    """Bytes of one copy of weights and optimizer state, for the checkpoint that is being written."""
+    """Bytes of one copy of weights and optimizer state, for the checkpoint that is being written. The frozen weights of LoRA are in none."""
     activations: int
     """Bytes that in-flight microbatches keep: activations, tensors from other hosts, and the inputs of deferred weight gradients."""
     transient: int
@@ -88,7 +92,7 @@ def memory(
         weights=weights + sum(casts.values()),
         gradients=gradients,
         optimizer=state,
-        snapshot=weights + state if training else 0,
+        snapshot=weights - _frozen_bytes(network, here) + state if training else 0,
         activations=window * rows * kept,
         transient=max(largest, updating),
     )
@@ -102,23 +106,27 @@ def contributor_bytes(
     threads: int,
     window: int = 0,
     delay: int = 0,
+    updates: bool = False,
 ) -> int:
     """Estimate the memory of a data-parallel contributor that computes ``threads`` microbatches in parallel.
 
     It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. If
     several machines share the model, one has only ``vnodes``, with ``window`` microbatches in flight; waiting ones take a byte per gradient
-    value.
+    value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a host.
     """
-    held, window = network.vnodes if vnodes is None else vnodes, window or threads
+    held, window = tuple(network.vnodes if vnodes is None else vnodes), window or threads
     need = memory(network, held, rows=rows, window=window, training=True, weight_gradients="step")
-    steps = (1 + delay) * (need.weights + need.gradients)
+    frozen = _frozen_bytes(network, held)
+    steps = frozen + (1 + delay) * (need.weights - frozen + need.gradients)
     waiting = (window - threads) * need.gradients // 4
-    return steps + need.activations + threads * (need.gradients + need.transient) + waiting
+    total = steps + need.activations + threads * (need.gradients + need.transient) + waiting
+    # A host's estimate has the frozen weights and one microbatch already. Without LoRA they count twice, as released PNodes demand.
+    return total - (frozen + need.activations // window + need.transient if updates and network.frozen else 0)
 
 
 def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, momentum: float, delay: int = 0) -> int:
     """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
-    infos = [network.vnodes[vnode] for vnode in vnodes]
+    infos = [network.vnodes[vnode] for vnode in vnodes if vnode not in network.frozen]
     return sum(
         (1 + delay * info.trainable) * info.parameter_bytes
         + (_optimizer_bytes(info, optimizer, momentum) if info.trainable else 0)
@@ -128,14 +136,27 @@ def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, 
 
 def unit_cost(network: Network, unit: Iterable[int]) -> int:
     """Returns the forward cost per example of a part of a model (kernel group indexes), in matmul FLOPs, which placement balances."""
-    infos = (network.vnodes[vnode] for group in unit for vnode in network.groups[group].vnodes)
-    return sum(info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs) for info in infos)
+    return sum(forward_cost(network.vnodes[vnode]) for group in unit for vnode in network.groups[group].vnodes)
+
+
+def forward_cost(info: VNodeInfo) -> int:
+    """Returns the forward cost of a VNode per example, in matmul FLOPs."""
+    return info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs)
+
+
+def training_passes(network: Network, vnode: VNodeId) -> float:
+    """Returns the cost of a VNode's forward and backward pass, in forward passes."""
+    return FROZEN_WORK if (network.vnodes[vnode].tied_to or vnode) in network.frozen else BACKWARD_WORK
 
 
 def edge_bytes(network: Network, edge: int) -> int:
     """Returns the bytes per example that an edge carries forward. Its gradient, if it has one, is as large."""
     entry = network.definition.edges[edge]
     return network.vnodes[entry.source].outputs[entry.source_slot].bytes
+
+
+def _frozen_bytes(network: Network, vnodes: Iterable[VNodeId]) -> int:
+    return sum(network.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode in network.frozen)
 
 
 def _gradient_bytes(network: Network, info: VNodeInfo, delay: int) -> int:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.memory import Memory, edge_bytes, memory, unit_cost
+from dcnr.model.memory import Memory, edge_bytes, forward_cost, memory, training_passes
+from dcnr.model.types import CATALOGUE
 from dcnr.orchestrator.placement.problem import Candidate, Problem, StageTime
 from dcnr.orchestrator.placement.units import Unit, UnitLink
 
-BACKWARD_WORK = 3.0
-"""A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
 KERNEL_SHARE = 0.4
 """Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
 FRAME_S = 2e-5
@@ -52,7 +51,7 @@ def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
         vnodes = tuple(v for g in groups for v in network.groups[g].vnodes if problem.only is None or v in problem.only)
         if vnodes:
             need = memory_of(problem, vnodes, 1)
-            work = unit_cost(network, groups) * problem.rows * (BACKWARD_WORK if problem.training else 1.0)
+            work = problem.rows * sum(_flops(problem, v) for g in groups for v in network.groups[g].vnodes)
             for window, units in by_window.items():
                 size = need.total + (window - 1) * need.activations
                 units.append(
@@ -67,6 +66,13 @@ def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
     for window, units in by_window.items():
         _link_units(problem, units, window)
     return by_window
+
+
+def _flops(problem: Problem, vnode: VNodeId) -> float:
+    """The work of a VNode per example, without the padding that is trimmed."""
+    info, fill = problem.network.vnodes[vnode], problem.fill
+    passes = training_passes(problem.network, vnode) if problem.training else 1.0
+    return forward_cost(info) * passes * (fill.targets if CATALOGUE[info.node.type].is_cost else fill.tokens)
 
 
 def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
@@ -86,7 +92,7 @@ def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
         for one, other, here, there in ((source, target, leaving, arriving), (target, source, arriving, leaving)):
             link = units[one].links.setdefault(other, UnitLink(unit=other))
             link.frames += frames
-            link.bytes += frames * size
+            link.bytes += round(frames * size * problem.fill.tokens)
             link.kept_bytes += here
             link.kept_there_bytes += there
             units[one].held_bytes -= here

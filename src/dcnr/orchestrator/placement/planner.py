@@ -12,7 +12,15 @@ from dcnr.membership.roster import Node
 from dcnr.model.network import Network
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, candidate, training_problem
+from dcnr.orchestrator.placement.problem import (
+    Fill,
+    Placement,
+    Problem,
+    bytes_needed,
+    candidate,
+    fill_of,
+    training_problem,
+)
 from dcnr.session.origin import can_read
 from dcnr.session.recipe import RELEASES, Recipe
 from dcnr.session.record import Record
@@ -39,6 +47,8 @@ class Planner:
         self._effects = effects
         self._servers: dict[DatasetId, tuple[str, ...]] = {}
         """The web servers of each remote dataset, from which PNodes may read it directly."""
+        self._fills: dict[tuple[DatasetId, int], Fill] = {}
+        """What remains after trimming the padding, by chat dataset and examples per microbatch."""
         self._to_place: list[_Turn] = []
         self._placing = False
         """Whether a placement for a waiting session is being computed."""
@@ -114,7 +124,7 @@ class Planner:
             problem = self._without_newcomers(problem, record.recipe, percent)
         servers = self._servers.get(record.dataset, ())
         readers = frozenset(peer for peer, node in here if can_read(node.capabilities.data_from, servers))
-        return replace(problem, readers=readers)
+        return replace(problem, readers=readers, fill=self._fills.get((record.dataset, record.recipe.rows), Fill()))
 
     def _without_newcomers(self, problem: Problem, recipe: Recipe, percent: int) -> Problem:
         """Sybil defense: caps the memory of PNodes that are neither trusted nor proven, so that together they hold at most ``percent`` of a
@@ -136,12 +146,16 @@ class Planner:
             ),
         )
 
-    async def locate(self, dataset: DatasetId) -> None:
-        """Looks up the web servers of a remote dataset for :meth:`problem`, if any PNode can read from such servers directly."""
-        if dataset in self._servers or not any(node.capabilities.data_from for node in self._effects.nodes.values()):
+    async def read_dataset(self, record: Record) -> None:
+        """Looks up what :meth:`problem` needs of a session's dataset: its padding, and its web servers if any PNode can read from such."""
+        dataset, recipe = record.dataset, record.recipe
+        direct = any(node.capabilities.data_from for node in self._effects.nodes.values())
+        if not recipe.trim_padding and (dataset in self._servers or not direct):
             return
         try:
             manifest = await self._effects.dataset(dataset)
         except InvalidData:
             manifest = None  # The error is reported when the examples are read.
         self._servers[dataset] = () if manifest is None or manifest.origin is None else manifest.origin.servers
+        if recipe.trim_padding:
+            self._fills[dataset, recipe.rows] = fill_of(manifest, recipe)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -12,6 +13,7 @@ from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes, memory
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
+from dcnr.session.dataset import Manifest
 from dcnr.session.recipe import Recipe
 
 LINK_BYTES_PER_S = 8e8
@@ -26,6 +28,8 @@ class Candidate:
     numeric_class: str
     gflops: float
     memory_bytes: int
+    threads: int = 1
+    """Number of the PNode's compute threads, which share ``gflops``. In data-parallel training, each computes a microbatch of its own."""
     link_bytes_per_s: float = LINK_BYTES_PER_S
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = not compared."""
@@ -62,6 +66,7 @@ def candidate(
         numeric_class=offered.numeric_class,
         gflops=offered.gflops,
         memory_bytes=memory_bytes,
+        threads=max(offered.threads, 1),
         link_bytes_per_s=min(upload_bytes_per_s or LINK_BYTES_PER_S, LINK_BYTES_PER_S),
         node_types=announced(offered.catalogue, offered.node_types),
         features=frozenset(offered.features),
@@ -69,6 +74,27 @@ def candidate(
         contributing_class=offered.contributing_class,
         member_bytes=offered.member_bytes[: LIMITS.group_members],
     )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fill:
+    """The mean fractions of a row's positions that are computed when padding is trimmed. They save time; memory is needed for full rows."""
+
+    tokens: float = 1.0
+    targets: float = 1.0
+    """Fraction of the positions that have a target. Only these are computed by a loss, and by an output head that is fused with it."""
+
+
+def fill_of(manifest: Manifest | None, recipe: Recipe) -> Fill:
+    """Estimates how much of a dataset's rows the microbatches of ``recipe`` compute."""
+    if manifest is None or manifest.chat is None or not recipe.trim_padding:
+        return Fill()
+    examples = manifest.rows("train", 0)
+    positions = max(examples * manifest.chat_length, 1)
+    mean = manifest.chat.tokens / positions
+    # A microbatch is as long as its longest example. With an exponential tail of lengths, that grows with the logarithm of their number.
+    longer = min(math.log(recipe.rows) / math.log(max(examples, 2)), 1.0)
+    return Fill(tokens=mean + (1 - mean) * longer, targets=manifest.chat.answer_tokens / positions)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,10 +124,13 @@ class Problem:
     """Number of PNodes that are not candidates because no two of them may be twins."""
     readers: frozenset[PeerId] = frozenset()
     """PNodes that can read the session's data themselves; the others get it from an orchestrator."""
+    fill: Fill = Fill()
 
-    def contributing_bytes(self, vnodes: VNodes) -> int:
-        """Memory that a contributor with one thread needs for these VNodes."""
-        return contributor_bytes(self.network, vnodes, rows=self.rows, threads=1, delay=self.delay)
+    def contributing_bytes(self, vnodes: VNodes, threads: int = 1, *, updates: bool = False) -> int:
+        """Memory that a contributor needs for these VNodes; with ``updates``, in addition to what it needs as their host."""
+        return contributor_bytes(
+            self.network, vnodes, rows=self.rows, threads=threads, delay=self.delay, updates=updates
+        )
 
     def has_room(self, placement: Placement, needs: Mapping[PeerId, int]) -> bool:
         """Whether the candidates have the memory that a placement ``needs``. An updater can use that of its whole group."""
@@ -205,6 +234,6 @@ def bytes_needed(
         for peer in dict.fromkeys(spots.values())
     }
     if data_parallel:
-        more = contributor_bytes(network, rows=recipe.rows, threads=1, delay=recipe.delay)
+        more = contributor_bytes(network, rows=recipe.rows, threads=1, delay=recipe.delay, updates=True)
         needs = {peer: size + more for peer, size in needs.items()}
     return needs | {standby: needs[host] for host, standby in standbys.items()}

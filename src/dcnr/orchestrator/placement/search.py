@@ -101,7 +101,7 @@ def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement 
 
 def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
     """Memory that an updater needs for these VNodes, including the microbatches that it computes itself."""
-    return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes)
+    return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes, updates=True)
 
 
 def place_updaters(problem: Problem, here: Sequence[Candidate]) -> Placement | str:

@@ -96,7 +96,7 @@ class Placing:
     async def _read(self) -> None:
         """Read the stored inputs of a placement: the dataset's location, the checkpoints and the loss history."""
         session = self._session
-        await self._planner.locate(session.record.dataset)
+        await self._planner.read_dataset(session.record)
         await session.commits.load()
         # The known history may come from a manifest that is no longer a commit; then start from the beginning.
         if session.done_step() < session.state.newest().step:

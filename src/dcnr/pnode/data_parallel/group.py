@@ -73,5 +73,7 @@ class MachineGroup:
 
 def _needed_bytes(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
     rows, delay = recipe.rows, recipe.delay
-    total = contributor_bytes(network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay)
+    total = contributor_bytes(
+        network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay, updates=updates
+    )
     return total + (hosted_bytes(network, recipe, vnodes, rows, window=1, training=True) if updates else 0)

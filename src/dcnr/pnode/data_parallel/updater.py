@@ -97,7 +97,7 @@ class UpdaterHost(Host):
     def needed_bytes(self) -> int:
         # An updater also computes microbatches, because there may be no other contributor.
         rows, delay = self.tickets.rows, self.recipe.delay
-        return super().needed_bytes() + contributor_bytes(self.network, rows=rows, threads=1, delay=delay)
+        return super().needed_bytes() + contributor_bytes(self.network, rows=rows, threads=1, delay=delay, updates=True)
 
     def fit(self, available_bytes: int) -> None:
         """Partitions the model over this PNode's group, if there is one and the model fits on it."""
