@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dcnr.data.chat.fields import is_message_list, plain
+from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
 
 Message = dict[str, str]
@@ -131,8 +132,8 @@ def _content(value: object, place: str) -> str:
 
 
 def _cell(value: object, name: str) -> str:
-    """Returns the text of a field without the blanks around it and with Unix line ends, so that all kinds of files give the same."""
-    text = _text(value, repr(name)).replace("\r\n", "\n").replace("\r", "\n").rstrip()
+    """Returns the text of a field without the blanks around it, with Unix line ends and composed accents, so that all kinds of files give the same."""
+    text = composed(_text(value, repr(name))).replace("\r\n", "\n").replace("\r", "\n").rstrip()
     # The first of several lines keeps its indentation, as source code needs it.
     return text.lstrip("\n") if "\n" in text.lstrip() else text.lstrip()
 

@@ -7,27 +7,23 @@ from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from itertools import islice, pairwise
+from itertools import islice
 from pathlib import Path
 
 from dcnr.data.chat.fields import (
     NoExample,
     absent,
-    candidates,
     chosen_names,
     fields_of,
     has_example,
     is_message_list,
     mentions_chat,
     named,
-    plain,
 )
 from dcnr.data.chat.files import RecordFile, extension
-from dcnr.data.chat.forms import Message, messages_of, with_messages
+from dcnr.data.chat.forms import Message, messages_of
+from dcnr.data.chat.resemblance import resemble_examples
 from dcnr.data.remote.splits import is_note
-from dcnr.data.tables.cells import BOOLEANS
-from dcnr.data.tables.dialect import is_number
-from dcnr.data.tables.series import MISSING_TEXTS
 from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
 from dcnr.session.columns import spelled
@@ -39,8 +35,6 @@ NAMES_MOST = 1000
 """Number of different field names that are remembered for the notes."""
 _EXTENSIONS = (*RECORDS, ".json", *SEPARATED, *PARQUET)
 _SURROGATES = re.compile("[\ud800-\udfff]+")
-_SENTENCE = re.compile(r"\w \w|\w\?|[^\x00-\u2fff]{4}")
-"""Matches in sentences, also of scripts without spaces, but not in most class labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +79,7 @@ def read_conversations(
                     messages = messages_of(record, fields)
                     replaced += sum(_repair(message, invalid_utf8) for message in messages)
                 except InvalidData as error:
-                    hint = _hint(record) if isinstance(error, NoExample) else ""
+                    hint = _hint(record) if isinstance(error, NoExample) and not (used or chosen) else ""
                     raise InvalidData(f"{path}, {place}: {error}{hint}") from error
                 if len(seen) < NAMES_MOST:
                     seen.update(dict.fromkeys(names))
@@ -118,7 +112,7 @@ def _hint(record: Mapping[str, object]) -> str:
     """Returns further advice for a JSON record without the fields of an example."""
     if is_message_list([record]):
         return '. This is a single message: write each conversation as {"messages": [...]}'
-    return ""
+    return "" if has_example(list(record), {}) else ". For plain text, name its field with `dcnr data add --text-field`"
 
 
 def _repair(message: Message, invalid_utf8: str) -> int:
@@ -160,51 +154,4 @@ def is_chat(paths: Sequence[Path], columns: Mapping[str, str]) -> bool:
         records.extend(record for _, record in islice(stream, GLANCED_RECORDS))
     if not records:
         return has_example(file.names, chosen) or (extension(files[0]) != ".txt" and mentions_chat(file.beginning))
-    cells: dict[str, list[object]] = {}
-    for record in records:
-        for name, value in record.items():
-            cells.setdefault(name, []).extend([] if value in (None, "") else [value])
-    return _resemble_examples(cells, chosen, is_table=bool(file.names), only_known=extension(files[0]) == ".txt")
-
-
-def _resemble_examples(
-    cells: Mapping[str, Sequence[object]], chosen: Mapping[str, str], *, is_table: bool, only_known: bool
-) -> bool:
-    """Whether the first values of each column look like examples. ``only_known``: they must have the usual or the chosen names."""
-    parts = candidates(list(cells), chosen)
-    texts = {
-        name for name, values in cells.items() if any(isinstance(one, str) and not _is_value(one) for one in values)
-    }
-    sentences = {name for name in texts if any(_SENTENCE.search(str(one)[:200]) for one in cells[name])}
-    chats = {name for name, values in cells.items() if any(is_message_list(with_messages(one)) for one in values)}
-    prompts, answers = set(parts.get("prompt", ())), parts.get("completion", ())
-    # The table may be meant for a model of numbers, which leaves out columns of text.
-    has_features = is_table and any(
-        values and name not in {*texts, *chats, *answers} and not _is_index(values) for name, values in cells.items()
-    )
-    if any(
-        name in chats or (name in texts and str(cells[name][0]).startswith("[")) for name in parts.get("messages", ())
-    ):
-        return True
-    if answers and prompts & (sentences | chats if has_features else texts | chats):
-        return True
-    if chosen.keys() & {"messages", "prompt"}:
-        return bool(texts or chats or not is_table)
-    if only_known or any(plain(name) == "text" for name in texts):
-        return False
-    return (
-        bool(chats)
-        or (len(texts) > 1 and bool(sentences) and not has_features)
-        or (not is_table and has_example(list(cells), chosen))
-    )
-
-
-def _is_value(cell: str) -> bool:
-    """Whether a table of numbers may have this cell."""
-    return is_number(cell.replace(",", ".")) or cell.strip().lower() in (*BOOLEANS, *MISSING_TEXTS)
-
-
-def _is_index(values: Sequence[object]) -> bool:
-    """Whether a column counts the rows."""
-    numbers = [int(one) for one in map(str, values) if one.isdecimal() and len(one) < 20]
-    return len(numbers) == len(values) and all(one < following for one, following in pairwise(numbers))
+    return resemble_examples(records, chosen, is_table=bool(file.names), only_known=extension(files[0]) == ".txt")

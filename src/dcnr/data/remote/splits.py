@@ -45,6 +45,8 @@ def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Spli
     Raises :class:`InvalidData` for a missing shard, unless the user has ``selected`` the files; :class:`UsageError` for several datasets.
     """
     data = sorted(name for name in names if _is_data(name))
+    # Beside other data, JSON files describe them.
+    data = data or sorted(name for name in names if name.lower().endswith(".json") and not is_note(name))
     kinds = {kind_of(PurePosixPath(name)) for name in data}
     if len(names) < 2 or not any(kinds <= together for together in _TOGETHER):
         return None
