@@ -23,6 +23,8 @@ class Weights:
 
     name, step, tokenizer, chat_template, licence = "small", 7, b"", "", ""
     generation: dict[str, Any] = {}  # noqa: RUF012
+    origin: dict[str, Any] = {}  # noqa: RUF012
+    lora = base = None
 
     def __init__(self, broken: bool = False) -> None:
         g = dcnr.Graph("small")

@@ -19,6 +19,7 @@ from dcnr.model.rewrite import TRAINING, as_written, rewritten
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session import state_format
 from dcnr.session.events import PNodeLost
+from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS, release_in
 from tests.e2e.following import ENDLESS, Following
@@ -97,7 +98,17 @@ def test_weights_from_elsewhere_are_trained_and_promoted(tmp_path: Path) -> None
             net.delete_release("somebody/words")
 
         tuned = net.promote(run.id, "tuned")
-        assert tuned.release.origin == {"session": run.id, "step": stored, "base": "somebody/words"}
+        origin = dict(tuned.release.origin)
+        assert Recipe.from_bytes(str(origin.pop("recipe")).encode()) == record.recipe
+        assert origin == {
+            "session": run.id,
+            "step": stored,
+            "base": "somebody/words",
+            "base_hub": "somebody/words",
+            "base_revision": "main",
+            "data": "text.txt",
+            "examples": record.rows_train,
+        }
         assert (tuned.release.chat_template, tuned.release.generation) == (half.chat_template, half.generation)
         weights = run.state_dict()
         words = "".join(net.generate(run.id, "def function_", max_tokens=12, temperature=0.0))

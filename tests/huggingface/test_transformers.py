@@ -6,7 +6,7 @@ import shlex
 import sys
 from pathlib import Path
 
-import huggingface_hub
+import huggingface_hub.constants
 import numpy as np
 import pytest
 import tokenizers

@@ -33,6 +33,8 @@ NameArgument = Annotated[
 ForceOption = Annotated[bool, typer.Option("--force", help="Replace files that exist.")]
 _OF_A_MODEL = (
     "model*.safetensors*",
+    "adapter_model.*",
+    "adapter_config.json",
     "config.json",
     "generation_config.json",
     "tokenizer.json",
@@ -41,7 +43,7 @@ _OF_A_MODEL = (
     "added_tokens.json",
     "chat_template.jinja",
 )
-"""Lower-case globs of the files that ``transformers`` reads in a model folder. An export deletes old files that match."""
+"""Lower-case globs of the files that ``transformers`` and ``peft`` read in a model folder. An export deletes old files that match."""
 FORMAT = "dcnr-1"
 """Format version of the tensor names and metadata in an exported safetensors file."""
 
@@ -57,7 +59,7 @@ def export(
     """Write the weights of a model to a safetensors file.
 
     Its tensors have the names NODE.PARAMETER of the model file, as in head.weight, and the type in which they are stored. The metadata have
-    the model's name and the step.
+    the model's name and the step. A LoRA adapter is merged into its base, in float32.
     """
     if file.suffix != ".safetensors":
         raise UsageError(f"expected a name that ends with .safetensors, found {file}")
@@ -117,11 +119,15 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
 def export_hf(
     name: NameArgument,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="A new or empty folder.")],
+    merge: Annotated[
+        bool,
+        typer.Option("--merge", help="Merge a LoRA adapter into its base, and write the complete model in float32."),
+    ] = False,
     force: ForceOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Write a model as a folder that `transformers` loads. The tokenizer is included.
+    """Write a model as a folder that `transformers` loads, or a LoRA adapter as one for `peft`. Tokenizer and model card are included.
 
     The model must have the graph of one of the supported families. Otherwise the first difference is shown; export writes any model.
     """
@@ -133,12 +139,14 @@ def export_hf(
         raise UsageError(f"{folder} is not empty: --force replaces the files of a model in it")
     with open_client(network) as net, progress_bar() as progress, _naming(folder), whole_folder(folder) as fresh:
         weights = net.weights(name)
-        dtype = save_pretrained(weights, fresh, progress)
+        dtype = save_pretrained(weights, fresh, progress, merge=merge)
         files = {path.name: path.stat().st_size for path in sorted(fresh.iterdir())}
+    base = "" if merge or weights.base is None else weights.base.name
     print_result(
         json,
         {"folder": str(folder), "name": weights.name, "step": weights.step, "dtype": dtype, "files": files},
-        f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}",
+        f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}"
+        + f"; a peft adapter for {base} (--merge writes a complete model)" * bool(base),
     )
 
 

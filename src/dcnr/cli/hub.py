@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -25,6 +26,7 @@ CONTEXT = 1024
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface import Folder
+    from dcnr.huggingface.adapters import AdapterFolder
     from dcnr.huggingface.hub import OnHub
     from dcnr.model.graph import Definition
     from dcnr.protocol.messages import NodeInfo
@@ -37,7 +39,7 @@ def import_hf(
         str,
         typer.Argument(
             metavar="NAME|DIR",
-            help="A model of the Hugging Face Hub, by its name OWNER/NAME or its address, or a folder with such a model.",
+            help="A model of the Hugging Face Hub, by its name OWNER/NAME or its address, or a folder with such a model. Also a LoRA adapter of peft.",
         ),
     ],
     name: Annotated[
@@ -47,6 +49,10 @@ def import_hf(
         int | None, typer.Option(min=1, help="Context length in tokens. Default: the model's own, but at most 1024.")
     ] = None,
     revision: Annotated[str, typer.Option(help="A branch, tag or commit on the hub. Default: the newest.")] = "",
+    base: Annotated[
+        str,
+        typer.Option(metavar="RELEASE", help="The base of a LoRA adapter. Default: the model that the adapter names."),
+    ] = "",
     yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -55,6 +61,7 @@ def import_hf(
 
     Before a download, it shows the size, the license, and whether the model fits the connected PNodes.
     """
+    from dcnr.huggingface.adapters import is_adapter
     from dcnr.huggingface.hub import find, located
     from dcnr.session.release import check_release_name
 
@@ -62,10 +69,17 @@ def import_hf(
         check_release_name(name)
     where = located(source, revision)
     with open_client(network) as net:
-        if isinstance(where, Path):
-            made = from_folder(net, where, name=name, context=context)
+        found = where if isinstance(where, Path) else find(*where)
+        if is_adapter(found) if isinstance(found, Path) else found.is_adapter:
+            if context is not None:
+                raise UsageError("context: an adapter has the context length of its base", argument="context")
+            made = from_adapter(net, found, name=name, base=base, yes=yes)
+        elif base:
+            raise UsageError(f"base: {source} is a complete model, but only an adapter has a base", argument="base")
+        elif isinstance(found, Path):
+            made = from_folder(net, found, name=name, context=context)
         else:
-            made = from_hub(net, find(*where), name=name, context=context, yes=yes)
+            made = from_hub(net, found, name=name, context=context, yes=yes)
     print_result(json, release_facts(made), made.release.name)
 
 
@@ -81,6 +95,8 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -
         on_hub = find(name, revision)
     except (UnknownName, Unavailable) as error:
         raise type(error)(f"there is no file, model or release {name!r}, and {error}") from error
+    if on_hub.is_adapter:
+        return from_adapter(net, on_hub, yes=yes).release.name
     return from_hub(net, on_hub, context_most=context_most, yes=yes).release.name
 
 
@@ -100,7 +116,7 @@ def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> Releas
     known = _existing(net, name)
     if known is None:
         net.check_release(name)
-    elif known.release.origin != origin:
+    elif any(known.release.origin.get(key) != value for key, value in origin.items()):
         raise UsageError(f"name: {name!r} is the name of another release, choose another one", argument="name")
     return known
 
@@ -153,6 +169,52 @@ def from_folder(net: Client, folder: Path, *, name: str = "", context: int | Non
         added = net.add_release(pretrained, name=name, on_progress=progress)
     warn_of_old_import(net, added.release)
     return added
+
+
+def from_adapter(
+    net: Client, source: Path | OnHub, *, name: str = "", base: str = "", yes: bool = False
+) -> ReleaseInfo:
+    """Imports a LoRA adapter of peft as a release. Its base is the release ``base``, or else the model that it names, which is imported
+    from the hub if necessary. Downloads need a confirmation unless ``yes``."""
+    from dcnr.huggingface import hub
+    from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, read_adapter_config
+    from dcnr.huggingface.adapters import read_adapter
+    from dcnr.huggingface.hub_cache import origin_of
+
+    origin = origin_of(source) if isinstance(source, Path) else source.origin
+    name = name or str(origin.get("hub") or origin["folder"])
+    _imported(net, name, origin)
+    if not isinstance(source, Path):
+        read_adapter_config(hub.describe(source) / ADAPTER_CONFIG)  # What is not supported need not be downloaded.
+        if left := hub.left_bytes(source):
+            _ask(f"Download the adapter {source.name} ({size(left)}, license: {source.licence or 'not known'})?", yes)
+        with progress_bar() as progress:
+            source = hub.download(source, progress)
+    adapter = read_adapter(source, origin=origin)
+    base = base or _base_of(net, adapter, yes)
+    with progress_bar() as progress:
+        added = net.add_release(adapter, name=name, on_progress=progress, base=base)
+    warn(f"{name} is a LoRA adapter of the release {added.release.origin['base_name']}")
+    return added
+
+
+def _base_of(net: Client, adapter: AdapterFolder, yes: bool) -> str:
+    """Returns the id of the release that an adapter names as its base, which is imported first if it is a model of the hub."""
+    from dcnr.huggingface import hub
+
+    try:
+        return adapter.base_among([info.release for info in net.releases()]).id
+    except UnknownName as missing:
+        if not hub.is_repository(adapter.config.base) or os.path.exists(adapter.config.base):
+            raise
+        try:
+            on_hub = hub.find(adapter.config.base, adapter.config.revision)
+            if on_hub.is_adapter:
+                raise UsageError(f"{on_hub.name} is an adapter itself")
+            _imported(net, on_hub.name, on_hub.origin)
+        except (UnknownName, Unavailable, UsageError) as error:
+            raise UnknownName(f"{missing}. It cannot be imported from the hub: {error}") from error
+    return from_hub(net, on_hub, yes=yes).id
 
 
 def _remark(pretrained: Folder) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -20,14 +20,16 @@ if TYPE_CHECKING:
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
     """Returns the fields of a release for ``--json``."""
-    release = info.release
+    release, lora = info.release, info.release.lora
     return {
         "release": info.id,
         "name": release.name,
         "network": release.network,
         "network_name": release.network_name,
         "model_name": info.shown_model,
-        "size_bytes": release.size_bytes,
+        "size_bytes": release.own_bytes,
+        "base": release.base_id or None,
+        "lora": None if lora is None else {"rank": lora.rank, "alpha": lora.alpha, "targets": list(lora.targets)},
         "licence": release.licence,
         "origin": dict(release.origin),
         "added_unix_s": info.added_unix_s,
@@ -51,6 +53,11 @@ def came_from(info: ReleaseInfo) -> str:
     return ""
 
 
+def _adapter(release: Release) -> str:
+    """Describes the base and the LoRA settings of an adapter release; '' = it is a complete model."""
+    return "" if release.lora is None else f"of {release.origin.get('base_name')}: {release.lora}"
+
+
 def _standing(info: ReleaseInfo) -> str:
     if info.current:
         return f"current, promoted last of all; also that of {info.shown_model}"
@@ -62,23 +69,25 @@ def _is_current(info: ReleaseInfo) -> str:
     return f"{info.release.name} is the current release of {model}"
 
 
-def print_releases(releases: Iterable[ReleaseInfo]) -> None:
+def print_releases(releases: Sequence[ReleaseInfo]) -> None:
+    adapters = any(info.release.base_id for info in releases)
     print_table(
-        ("release", "name", "size", "license", "current", "sessions", "model", "from"),
+        ("release", "name", "size", "license", "current", "sessions", *["LoRA adapter"] * adapters, "model", "from"),
         (
             (
                 info.id[:12],
                 info.release.name,
-                size(info.release.size_bytes),
+                size(info.release.own_bytes),
                 info.release.licence or "-",
                 "yes" if info.current else "of its model" if info.promoted else "",
                 len(info.used_by),
+                *[_adapter(info.release)] * adapters,
                 info.shown_model,
                 came_from(info),
             )
             for info in releases
         ),
-        brief=6,
+        brief=6 + adapters,
     )
 
 
@@ -105,9 +114,11 @@ def print_release(info: ReleaseInfo) -> None:
         "release": info.id,
         "name": release.name,
         "model": f"{info.shown_model}, {release.network[:12]}",
-        "size": size(release.size_bytes),
+        "size": size(release.own_bytes),
+        "LoRA adapter": _adapter(release),
         "license": release.licence or "not known",
         "from": came_from(info),
+        "data": release.origin.get("data", ""),
         "added": moment(info.added_unix_s),
         "standing": _standing(info),
         "tokenizer": "" if release.tokenizer is None else f"{release.tokenizer.vocab:,} tokens",
@@ -135,7 +146,8 @@ def promote(
 ) -> None:
     """Make a release from a session's weights. A release is a named model with weights; this one becomes the current one of its model.
 
-    Uses the newest checkpoint, also of a running session. The weights are copied, so the session can be deleted later.
+    Uses the newest checkpoint, also of a running session. The weights are copied, so the session can be deleted later. Of a LoRA
+    session, only the adapter is stored; it refers to its base.
     """
     with open_client(network) as net:
         with progress_bar() as progress:
@@ -171,7 +183,7 @@ def delete(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Delete a release. Refused while a session that began with it exists, and for the current one of its model."""
+    """Delete a release. Refused while an adapter or a session that began with it exists, and for the current one of its model."""
     with open_client(network) as net:
         deleted = net.delete_release(name)
     print_result(json, {"deleted": deleted}, f"deleted {deleted}")

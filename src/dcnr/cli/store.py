@@ -52,7 +52,8 @@ def check(
     else:
         for finding in findings:
             after = "repaired" if finding.key not in left else "it has a copy" if finding.has_copy else ""
-            say(printable(f"{finding.key} is {finding.problem}" + (f": {after}" if after else "")))
+            part_of = f" (of {finding.part_of})" * bool(finding.part_of)
+            say(printable(f"{finding.key}{part_of} is {finding.problem}" + (f": {after}" if after else "")))
         counts = f"{len(findings)} problem{'s' * (len(findings) != 1)}, {len(findings) - len(left)} repaired"
         say(f"store {url}: {counts if findings else 'nothing is missing or damaged'}")
     if left:

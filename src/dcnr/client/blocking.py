@@ -248,6 +248,9 @@ class Weights(Blocking[AsyncWeights]):
         self.chat_template: str = weights.chat_template
         self.generation: Mapping[str, Any] = weights.generation
         self.licence: str = weights.licence
+        self.origin: Mapping[str, str | int] = weights.origin
+        self.lora = weights.lora
+        self.base = weights.base
 
     def __repr__(self) -> str:
         return repr(self._wrapped)
@@ -257,6 +260,7 @@ class Weights(Blocking[AsyncWeights]):
 
     read = waits(AsyncWeights.read)
     read_stored = waits(AsyncWeights.read_stored)
+    read_adapter = waits(AsyncWeights.read_adapter)
 
 
 class Client(Blocking[AsyncClient]):

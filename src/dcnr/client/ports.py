@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 
 from dcnr.ids import VNodeId
 from dcnr.inference.detokenizer import Tokenizer as Tokenizer
 from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
 from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
@@ -199,6 +200,19 @@ class Pretrained(Protocol):
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """The weights of each VNode as an object of a release (:mod:`dcnr.session.state_format`), made when it is asked for."""
+        ...
+
+
+@runtime_checkable
+class PretrainedAdapter(Protocol):
+    """A LoRA adapter from outside the network, of which a release can be made if its base model is one."""
+
+    def base_among(self, releases: Sequence[Release]) -> Release:
+        """Finds the release that the adapter names as its base. Raises :class:`~dcnr.errors.UnknownName`."""
+        ...
+
+    def fitted(self, base: Release, definition: Definition, tokenizer: bytes) -> tuple[LoRA, Pretrained]:
+        """Converts the adapter for ``base``, whose model and tokenizer file are given. The result has only the adapter's weights."""
         ...
 
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from contextlib import aclosing
+from collections.abc import Mapping
+from contextlib import aclosing, suppress
 from dataclasses import replace
 
-from dcnr.client.ports import Pretrained, Progress
+from dcnr.client.ports import Pretrained, PretrainedAdapter, Progress
 from dcnr.client.requests import Requests, info_of
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
@@ -15,18 +16,21 @@ from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageErro
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
+from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.dataset import TokenizerRef, tokenizer_key
+from dcnr.session.dataset import Manifest, TokenizerRef, tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import (
+    BASE_ID,
     CURRENT,
     TOKENIZER_CONFIG,
     Release,
     ReleaseInfo,
     WeightsObject,
     check_release_name,
+    trained_origin,
     weights_key,
 )
 
@@ -40,19 +44,59 @@ class ReleaseRequests(Requests):
         await self.expect(m.PrepareRelease(name=name, network=""), m.ReleasePrepared)
 
     async def add_release(
-        self, pretrained: Pretrained, name: str = "", on_progress: Progress | None = None
+        self,
+        pretrained: Pretrained | PretrainedAdapter,
+        name: str = "",
+        on_progress: Progress | None = None,
+        *,
+        base: str = "",
     ) -> ReleaseInfo:
-        """Upload a model with its weights. Objects that the network already has are not sent again, so a retry resumes the upload.
+        """Upload a model or an adapter. Objects that the network already has are not sent again, so a retry resumes the upload.
 
         ``name``: by default, that which the model has in the hub, or that of its definition. ``on_progress`` is called with what is being
-        done, the bytes that are done, and all bytes. Raises :class:`UsageError` if the name is taken.
+        done, the bytes that are done, and all bytes. ``base``: the release to which an adapter applies; by default the one that it names.
+        Raises :class:`UsageError` if the name is taken, and :class:`UnknownName` if an adapter's base is no release.
         """
+        if isinstance(pretrained, PretrainedAdapter):
+            return await self._add_adapter(pretrained, name, on_progress, base)
+        if base:
+            raise UsageError("base: found a complete model, but only an adapter has a base", argument="base")
         definition = pretrained.definition
         name = name or str(pretrained.origin.get("hub", "")) or definition.name
-        check_release_name(name)
         if definition.name == name:  # A name must not mean both a release and a model.
             definition = replace(definition, name=f"{name}-model")
         network = analyse(definition)
+        return await self._upload(pretrained, name, network, rewritten(network, TRAINING).rewrites, {}, on_progress)
+
+    async def _add_adapter(
+        self, adapter: PretrainedAdapter, name: str, on_progress: Progress | None, base: str
+    ) -> ReleaseInfo:
+        if base:
+            release = (await self.release(base)).release
+        else:
+            release = adapter.base_among([info.release for info in await self.releases()])
+        if release.base_id:
+            raise UsageError(
+                f"base: found the adapter {release.name!r}, expected a complete model, such as its base {release.origin.get('base_name')!r}",
+                argument="base",
+            )
+        definition, tokenizer = (await self.network(release.network))[1], await self._tokenizer_file(release.reads)
+        lora, fitted = await asyncio.to_thread(adapter.fitted, release, definition, tokenizer)
+        name = name or str(fitted.origin.get("hub") or fitted.origin["folder"])
+        run = rewritten(network := analyse(definition), (*release.rewrites, lora.rewrite))
+        return await self._upload(fitted, name, network, run.rewrites, release.weights, on_progress)
+
+    async def _upload(
+        self,
+        pretrained: Pretrained,
+        name: str,
+        network: Network,
+        rewrites: tuple[str, ...],
+        stored: Mapping[VNodeId, WeightsObject],
+        on_progress: Progress | None,
+    ) -> ReleaseInfo:
+        """Creates a release from the weights of ``pretrained`` and those that are ``stored`` already."""
+        check_release_name(name)
         await self.expect(m.CreateNetwork(definition=canonical_json(network.definition)), m.NetworkCreated)
         prepare = m.PrepareRelease(name=name, network=network.id)
         await self.expect(prepare, m.ReleasePrepared)  # Before anything is read.
@@ -67,7 +111,7 @@ class ReleaseRequests(Requests):
                 vocab=(await asyncio.to_thread(self._toolkit.load_tokenizer, pretrained.tokenizer)).vocab,
             )
             await self.data.put_dataset_object(tokenizer_key(tokenizer.sha256), pretrained.tokenizer)
-        weights: dict[VNodeId, WeightsObject] = {}
+        weights = dict(stored)
         objects, done = iter(pretrained.weights()), 0
         if on_progress is not None:
             on_progress("uploading", 0, pretrained.size_bytes)
@@ -90,9 +134,9 @@ class ReleaseRequests(Requests):
         release = Release(
             name=name,
             network=network.id,
-            network_name=definition.name,
+            network_name=network.definition.name,
             weights=weights,
-            rewrites=rewritten(network, TRAINING).rewrites,
+            rewrites=rewrites,
             tokenizer=tokenizer,
             chat_template=pretrained.chat_template,
             generation=pretrained.generation,
@@ -179,7 +223,8 @@ class ReleaseRequests(Requests):
     async def delete_release(self, name: str) -> str:
         """Delete a release, with the weights that no other one has. Returns its id.
 
-        Raises :class:`Refused` if it is the current one of its model, is being served, or a session that exists began with it.
+        Raises :class:`Refused` if it is the current one of its model, is being served, is the base of an adapter, or a session that exists
+        began with it.
         """
         id = (await self.release(name)).id
         return (await self.expect(m.DeleteRelease(release=id), m.ReleaseDeleted)).release
@@ -208,6 +253,8 @@ class ReleaseRequests(Requests):
             chat_template=release.chat_template,
             generation=release.generation,
             licence=release.licence,
+            origin=release.origin,
+            base=await self._base(release.origin),
         )
 
     async def _session_weights(self, info: m.SessionInfo, step: int) -> AsyncWeights:
@@ -219,7 +266,17 @@ class ReleaseRequests(Requests):
         if base is not None:
             weights.chat_template = base.chat_template
             weights.generation, weights.licence = base.generation, base.licence
+        data = ""
+        with suppress(UnknownName):  # The dataset was deleted.
+            data = Manifest.from_bytes((await self.dataset(record.dataset))[1]).name
+        weights.origin = trained_origin(info.session, record, weights.step, base, data)
+        weights.base = await self._base(weights.origin)
         return weights
+
+    async def _base(self, origin: Mapping[str, str | int]) -> Release | None:
+        """The base of the adapter with this origin; ``None`` = it is no adapter, or its base is lost."""
+        info = await self.named_release(str(origin[BASE_ID])) if BASE_ID in origin else None
+        return None if info is None else info.release
 
     async def _tokenizer_file(self, sha256: str) -> bytes:
         return await self.data.get_dataset_object(tokenizer_key(sha256)) if sha256 else b""

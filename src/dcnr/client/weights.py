@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
@@ -9,8 +10,10 @@ from typing import TYPE_CHECKING, Any
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA, lora_in
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
+from dcnr.session.release import Release
 from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 if TYPE_CHECKING:
@@ -26,7 +29,8 @@ _WEIGHT = "param."
 @dataclass(slots=True, kw_only=True)
 class AsyncWeights:
     """The weights of a release or a checkpoint, with its tokenizer and generation defaults. Iterating loads one VNode at a time. Weights
-    that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values."""
+    that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values. A LoRA adapter is merged
+    into the weights of its base, which are then all in float32."""
 
     name: str
     """Name of the release, or id of the session, that these weights are from."""
@@ -44,6 +48,10 @@ class AsyncWeights:
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Defaults for generated text, as in ``generation_config.json``."""
     licence: str = ""
+    origin: Mapping[str, str | int] = field(default_factory=dict, repr=False)
+    """Provenance of the weights, as in :attr:`dcnr.session.release.Release.origin`."""
+    base: Release | None = None
+    """The release to which the LoRA adapter of these weights applies; ``None`` = they have none."""
     _trained: Network = field(init=False, repr=False)
     _holders: dict[VNodeId, VNodeId] = field(init=False, repr=False)
     """Maps each node of the model file to the VNode of the rewritten model that has its weights."""
@@ -55,13 +63,23 @@ class AsyncWeights:
 
     def __post_init__(self) -> None:
         self._trained = run = rewritten(analyse(self.definition), self.rewrites)
-        stateful = [vnode for vnode, info in run.vnodes.items() if info.parameters]
+        adapters = set(run.adapters.values())
+        stateful = [vnode for vnode, info in run.vnodes.items() if info.parameters and vnode not in adapters]
         self._holders = {node: vnode for vnode in stateful for node in run.heads.get(vnode, ()) or (vnode,)}
 
     @property
     def vnodes(self) -> tuple[VNodeId, ...]:
         """Ids of the nodes in the model file that have weights."""
         return tuple(self._holders)
+
+    @property
+    def lora(self) -> LoRA | None:
+        """The settings of the LoRA adapter that is merged into these weights; ``None`` = there is none."""
+        return lora_in(self.rewrites)
+
+    async def read_adapter(self, vnode: VNodeId) -> dict[str, Array]:
+        """Download the matrices ``<target>.a`` and ``<target>.b`` of the adapter VNode ``<layer>_lora`` (:mod:`dcnr.model.adapters`)."""
+        return _arrays(await self.load(vnode))
 
     async def read(self, vnode: VNodeId) -> dict[str, Array]:
         """Download the weights of one node of the model file, as numpy arrays by ``<node id>.<name>``."""
@@ -74,15 +92,28 @@ class AsyncWeights:
         """The weights of one node in their stored dtype. An array of dtype ``uint16`` has the bits of bfloat16 numbers."""
         holder = self._holders[vnode]
         if self._newest[0] != holder:
-            self._newest = holder, self._parts(holder, await self.load(holder))
+            self._newest = holder, self._parts(holder, await self._merged(holder))
         return {f"{vnode}.{name}": array for name, array in self._newest[1][vnode].items()}
 
     async def __aiter__(self) -> AsyncGenerator[dict[str, Array]]:
         for vnode in self._holders:
             yield await self.read(vnode)
 
-    def _parts(self, vnode: VNodeId, data: bytes) -> dict[VNodeId, dict[str, Array]]:
-        arrays = _arrays(data)
+    async def _merged(self, vnode: VNodeId) -> dict[str, Array]:
+        from dcnr.runtime.merging import merge_adapter
+        from dcnr.runtime.tensors import widened
+
+        arrays = _arrays(await self.load(vnode))
+        if (adapter := self._trained.adapters.get(vnode)) is not None:
+            arrays |= await asyncio.to_thread(
+                merge_adapter, self._trained, vnode, arrays, await self.read_adapter(adapter)
+            )
+        if self._trained.adapters:
+            # Programs load a model in its prevailing dtype, and 16 bits would round much of the adapter's change away.
+            return {name: widened(array) if array.itemsize == 2 else array for name, array in arrays.items()}
+        return arrays
+
+    def _parts(self, vnode: VNodeId, arrays: Mapping[str, Array]) -> dict[VNodeId, dict[str, Array]]:
         parts: dict[VNodeId, dict[str, Array]] = {}
         for spec in self._trained.vnodes[vnode].parameters:
             for node, array in as_nodes(self._trained, vnode, spec, arrays[spec.name], lambda all, a, b: all[a:b]):

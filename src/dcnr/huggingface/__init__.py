@@ -1,7 +1,8 @@
 """Import and export of models in the format of ``transformers``: ``config.json``, ``model.safetensors`` and ``tokenizer.json``.
 
 Start at :mod:`.importing` and :mod:`.exporting`. :mod:`.families` is the table of the supported architectures, :mod:`.decoder` builds their
-graph, :mod:`.recognition` matches a graph against it, and :mod:`.hub` downloads models.
+graph, :mod:`.recognition` matches a graph against it, :mod:`.hub` downloads models, and :mod:`.adapters` reads and writes the LoRA
+adapters of ``peft``.
 """
 
 from dcnr.huggingface.exporting import write_pretrained

@@ -13,9 +13,11 @@ from typing import Any
 import numpy as np
 
 from dcnr.errors import InvalidNetwork, UsageError
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.decoder import DecoderSpec, build
 from dcnr.huggingface.families import FAMILIES, HEAD, Family, TensorMap, tensors
 from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.model_card import Provenance, model_card
 from dcnr.huggingface.recognition import described, matched
 from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
 from dcnr.huggingface.tokenizer_files import exported, keeps_tokens
@@ -40,20 +42,18 @@ def write_pretrained(
     chat_template: str = "",
     generation: Mapping[str, Any] | None = None,
     licence: str = "",
+    provenance: Provenance | None = None,
     shard_bytes: int = SHARD_BYTES,
 ) -> str:
-    """Write a model with its weights, tokenizer and generation defaults into ``folder``, which is created. Returns the prevailing dtype.
+    """Write a model with its weights, tokenizer, generation defaults and card into ``folder``, which is created. Returns the prevailing dtype.
 
     ``weights`` is called once for each VNode with parameters; ``uint16`` arrays hold bfloat16 bits. ``generation`` has the fields of
     ``generation_config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` with the reason if the model belongs to no family,
     :class:`~dcnr.errors.UsageError` if the folder has a model already, and ``OSError`` if it cannot be written.
     """
     network = analyse(definition)
-    chosen = _chosen(network, tokenizer)
-    for name in (CONFIG, WEIGHTS, INDEX):
-        if (there := file_in(folder, name)).exists():
-            raise UsageError(f"{folder}: found {there.name}, expected a folder without a model", argument="folder")
-    folder.mkdir(parents=True, exist_ok=True)
+    chosen = match_family(network, tokenizer)
+    prepare_folder(folder)
     family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
     writer = Writer(folder, len(expected), shard_bytes)
     try:
@@ -67,18 +67,14 @@ def write_pretrained(
         writer.discard()
         raise
     defaults = {name: value for name, value in (generation or {}).items() if name != release.TOKENIZER_CONFIG}
-    if tokenizer:
-        data, settings, end_tokens = exported(tokenizer, chat_template, generation or {})
-        (folder / TOKENIZER).write_bytes(data)
-        _write_json(folder / TOKENIZER_CONFIG, settings | {"model_max_length": chosen.written.positions})
-        defaults |= {"eos_token_id": end_tokens} if end_tokens else {}
+    if end_tokens := write_tokenizer(folder, tokenizer, chat_template, generation or {}, chosen.written.positions):
+        defaults["eos_token_id"] = end_tokens
     ends = defaults.get("eos_token_id")
     if isinstance(ends, list) and len(ends) == 1:
         defaults["eos_token_id"] = ends[0]
     if defaults:
-        _write_json(folder / GENERATION, defaults)
-    if licence and not file_in(folder, README).exists():  # It may be the user's own.
-        (folder / README).write_text(f"---\nlicense: {licence}\n---\n", encoding="utf-8")
+        write_json(folder / GENERATION, defaults)
+    write_card(folder, provenance or Provenance(name=definition.name), licence, library="transformers")
     ((largest, _),) = writer.dtype_bytes.most_common(1)
     config = {
         "architectures": [family.architecture],
@@ -89,11 +85,37 @@ def write_pretrained(
         "torch_dtype": _TORCH_DTYPES[largest],
     }
     # Written last, so that an incomplete folder is never taken for a model.
-    _write_json(folder / CONFIG, config)
+    write_json(folder / CONFIG, config)
     return _TORCH_DTYPES[largest]
 
 
-def _write_json(path: Path, value: Mapping[str, Any]) -> None:
+def prepare_folder(folder: Path) -> None:
+    """Create the folder of an export. Raises :class:`UsageError` if it has a model or an adapter already."""
+    for name in (CONFIG, WEIGHTS, INDEX, ADAPTER_CONFIG):
+        if (there := file_in(folder, name)).exists():
+            raise UsageError(f"{folder}: found {there.name}, expected a folder without a model", argument="folder")
+    folder.mkdir(parents=True, exist_ok=True)
+
+
+def write_tokenizer(
+    folder: Path, tokenizer: bytes, chat_template: str, generation: Mapping[str, Any], positions: int
+) -> list[int]:
+    """Write the tokenizer's files, if there is a tokenizer. Returns the tokens that end a completion."""
+    if not tokenizer:
+        return []
+    data, settings, end_tokens = exported(tokenizer, chat_template, generation)
+    (folder / TOKENIZER).write_bytes(data)
+    write_json(folder / TOKENIZER_CONFIG, settings | {"model_max_length": positions})
+    return end_tokens
+
+
+def write_card(folder: Path, provenance: Provenance, licence: str, *, library: str) -> None:
+    """Write the model card, unless the folder has a README, which may be the user's own."""
+    if not file_in(folder, README).exists():
+        (folder / README).write_text(model_card(provenance, licence, library=library), encoding="utf-8")
+
+
+def write_json(path: Path, value: Mapping[str, Any]) -> None:
     path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
 
 
@@ -113,7 +135,7 @@ def _file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _FamilyMatch:
+class FamilyMatch:
     family: Family
     config: Mapping[str, Any]
     written: DecoderSpec
@@ -122,7 +144,7 @@ class _FamilyMatch:
     """Maps the node ids of the standard decoder graph to those of the model that is exported, to look up its weights."""
 
 
-def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
+def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     """Find the ``transformers`` family as which a model and its tokenizer can be exported. Raises :class:`InvalidNetwork` if none fits."""
     actual = described(network)
     context = network.definition.inputs[0].shape[0]
@@ -155,7 +177,7 @@ def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
                 f"difference is: {differences[0]}"
             ]
         )
-    return _FamilyMatch(family=family, config=config, written=written, nodes=nodes)
+    return FamilyMatch(family=family, config=config, written=written, nodes=nodes)
 
 
 def _differences(actual: Any, expected: Any, where: str = "") -> Iterator[str]:

@@ -22,8 +22,10 @@ from urllib.parse import unquote
 
 from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub_cache
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TOKENIZER, check_tokenizer_format, read_licence
+from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import lock
 
@@ -32,6 +34,7 @@ WEIGHTS = re.compile(r"model(-\d+-of-\d+)?\.safetensors")
 DESCRIPTION = frozenset(
     {
         "README.md",
+        ADAPTER_CONFIG,
         "chat_template.jinja",
         "config.json",
         "generation_config.json",
@@ -86,6 +89,11 @@ class OnHub:
         return sum(file.size_bytes for file in self.weights)
 
     @property
+    def is_adapter(self) -> bool:
+        """Whether the repository has a peft adapter, and no complete model."""
+        return [file.name for file in self.weights] == [ADAPTER_WEIGHTS]
+
+    @property
     def origin(self) -> dict[str, str | int]:
         """The origin that is recorded in a release of this model: hub name and commit."""
         return {"hub": self.name, "revision": self.revision}
@@ -96,6 +104,11 @@ def hub_name(text: str) -> tuple[str, str]:
     if address := _ADDRESS.fullmatch(text):
         return address[1], unquote(address[2] or "")
     return (text if _NAME.fullmatch(text) and not text.endswith((".yaml", ".yml")) else ""), ""
+
+
+def is_repository(text: str) -> bool:
+    """Whether the text can be a name on the hub: OWNER/NAME, or the single word of a few old models."""
+    return _REPOSITORY.fullmatch(text) is not None
 
 
 def located(source: str | Path, revision: str = "") -> Path | tuple[str, str]:
@@ -140,17 +153,24 @@ def find(name: str, revision: str = "") -> OnHub:
             return _in_cache(name, revision)
         info = HfApi().model_info(name, revision=revision or None)
         name = _checked(name, "name", info.id, _REPOSITORY)
-        commit = info.sha or get_hf_file_metadata(hf_hub_url(name, CONFIG, revision=revision or None)).commit_hash
-        commit = _checked(name, "commit", commit, hub_cache.COMMIT)
         files = [sibling.rfilename for sibling in info.siblings or ()]
+        config = ADAPTER_CONFIG if ADAPTER_CONFIG in files else CONFIG
+        commit = info.sha or get_hf_file_metadata(hf_hub_url(name, config, revision=revision or None)).commit_hash
+        commit = _checked(name, "commit", commit, hub_cache.COMMIT)
         weights = tuple(_file(name, commit, file) for file in _weights(files))
     if not weights:
         others = [file for file in files if file.endswith((".bin", ".gguf", ".h5", ".msgpack", ".pt", ".pth"))]
         found = f"found {', '.join(others[:3])}" if others else "found no weights"
-        raise InvalidData(f"{name}: {found}, expected model.safetensors")
+        raise InvalidData(
+            f"{name}: {found}, expected {ADAPTER_WEIGHTS if ADAPTER_CONFIG in files else 'model.safetensors'}"
+        )
     licence = info.card_data.get("license") if info.card_data else None
     # A tokenizer of another format is only downloaded for the user to convert it.
-    needed = DESCRIPTION if TOKENIZER in files else DESCRIPTION.union(OTHER_TOKENIZERS)
+    needed = (
+        DESCRIPTION
+        if TOKENIZER in files or _weights(files) == [ADAPTER_WEIGHTS]
+        else DESCRIPTION.union(OTHER_TOKENIZERS)
+    )
     return OnHub(
         name=name,
         revision=commit,
@@ -162,7 +182,8 @@ def find(name: str, revision: str = "") -> OnHub:
 
 
 def _weights(files: Sequence[str]) -> list[str]:
-    return ["model.safetensors"] if "model.safetensors" in files else list(filter(WEIGHTS.fullmatch, files))
+    model = ["model.safetensors"] if "model.safetensors" in files else list(filter(WEIGHTS.fullmatch, files))
+    return model or [ADAPTER_WEIGHTS] * (ADAPTER_WEIGHTS in files)
 
 
 def _checked(model: str, what: str, value: object, form: re.Pattern[str]) -> str:
@@ -207,14 +228,15 @@ def _in_cache(name: str, revision: str) -> OnHub:
 
 def describe(model: OnHub) -> Path:
     """Download a Hub model's config, tokenizer and model card, but no weights. Returns their folder. Raises the errors of :func:`find`."""
-    if CONFIG not in model.description:
-        raise InvalidData(f"{model.name}: found no {CONFIG}, which describes the model")
+    if (config := ADAPTER_CONFIG if model.is_adapter else CONFIG) not in model.description:
+        raise InvalidData(f"{model.name}: found no {config}, which describes the model")
     with _errors(model.name, model.revision):
         folder = _snapshot(model)
         for name in model.description:
             if not (folder / name).is_file():
                 _fetch(model, _file(model.name, model.revision, name), lambda arrived: None)
-    check_tokenizer_format(folder)
+    if not model.is_adapter:
+        check_tokenizer_format(folder)
     return folder
 
 

@@ -39,9 +39,15 @@ def name_of(folder: Path) -> str:
 def origin_of(folder: Path) -> dict[str, str | int]:
     """Returns the origin to record for a release made from this folder. It has no path, because the community sees it."""
     folder = folder.resolve()
-    if folder.parent.name == "snapshots" and (name := name_of(folder.parent.parent)):
-        return {"hub": name, "revision": folder.name}
-    return {"folder": folder.name}
+    return origin_in(folder) or {"folder": folder.name}
+
+
+def origin_in(path: Path) -> dict[str, str | int]:
+    """Returns the hub name and commit in the path of a snapshot, which may be one of another machine; empty for any other path."""
+    repository = path.parent.parent.name
+    if path.parent.name != "snapshots" or not repository.startswith(_PREFIX):
+        return {}
+    return {"hub": repository.removeprefix(_PREFIX).replace(_SEPARATOR, "/"), "revision": path.name}
 
 
 def check_revision(revision: str) -> None:

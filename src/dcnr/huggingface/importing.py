@@ -59,7 +59,7 @@ class Folder:
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
         for vnode, parts in groupby(self._tensors, lambda tensor: tensor.vnode):
-            yield vnode, _weight_object(_parameters(parts, self._stored))
+            yield vnode, weight_object(_parameters(parts, self._stored))
 
 
 def read_definition(
@@ -226,7 +226,8 @@ def _joined(pieces: list[Array]) -> Array:
     return np.concatenate(pieces)
 
 
-def _weight_object(parameters: Mapping[str, Array]) -> bytes:
+def weight_object(parameters: Mapping[str, Array]) -> bytes:
+    """Serializes a VNode's parameters as a state object of a release."""
     names = {np.dtype(dtype): name for name, dtype in DTYPES.items()}
     ordered = sorted((f"param.{name}", array) for name, array in parameters.items())
     begin = encode_header([(key, names[array.dtype], array.shape) for key, array in ordered])

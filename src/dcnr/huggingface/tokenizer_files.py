@@ -106,6 +106,12 @@ def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> Impor
     return ImportedTokenizer(data=data, generation={release.TOKENIZER_CONFIG: names}, remarks=tuple(remarks))
 
 
+def token_ids(tokenizer: bytes) -> dict[str, int]:
+    """Returns the id of every token of a ``tokenizer.json``, including the added ones."""
+    document = json.loads(tokenizer)
+    return _words(document) | {token["content"]: token["id"] for token in document.get("added_tokens") or []}
+
+
 def _words(document: Mapping[str, Any]) -> dict[str, int]:
     vocab = document["model"]["vocab"]
     return (

@@ -22,6 +22,7 @@ from dcnr.session.state_format import encode_header, header_end, read_header
 Array = NDArray[Any]
 WEIGHTS = "model.safetensors"
 INDEX = "model.safetensors.index.json"
+ADAPTER_WEIGHTS = "adapter_model.safetensors"
 DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
 """The numpy dtype for each supported safetensors dtype."""
 _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safetensors")
@@ -52,7 +53,7 @@ def stored_tensors(folder: Path) -> tuple[dict[str, FileTensor], int]:
     tensors: dict[str, FileTensor] = {}
     paths = _paths(folder)
     for path in paths:
-        tensors |= _tensors(path)
+        tensors |= tensors_in(path)
     return tensors, sum(path.stat().st_size for path in paths)
 
 
@@ -81,7 +82,8 @@ def _paths(folder: Path) -> list[Path]:
     return paths
 
 
-def _tensors(path: Path) -> dict[str, FileTensor]:
+def tensors_in(path: Path) -> dict[str, FileTensor]:
+    """The tensors of one safetensors file, by name. Raises :class:`InvalidData`."""
     try:
         with path.open("rb") as file:
             begin = file.read(len(POINTER))

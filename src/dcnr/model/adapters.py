@@ -12,7 +12,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.catalogue.lora import ADAPTER, AdapterPart, adapter_parts
 from dcnr.model.graph import ConfigValue, Edge, Node
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import SUFFIX, LoRA
 from dcnr.model.network import Network, VNodeInfo, required_group
 
 _INHERITED = ("precision", "param_precision", "activation_precision")
@@ -33,7 +33,7 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
         possible = () if node.id in heads else _matrices(network, info)
         present.update(part.target for part in possible)
         if chosen := [part for part in possible if not lora.targets or part.target in lora.targets]:
-            id = adapters[node.id] = VNodeId(f"{node.id}_lora")
+            id = adapters[node.id] = VNodeId(f"{node.id}{SUFFIX}")
             group = {"colocate_group": required_group(info.settings) or id, "colocate_policy": "required"}
             config |= group
             inherited = {key: node.config[key] for key in _INHERITED if key in node.config}

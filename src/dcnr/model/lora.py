@@ -20,6 +20,8 @@ _PEFT_TARGETS = {
 """The targets that peft's names of modules stand for."""
 RANK_MOST = 1024
 ALPHA_MOST = 1e6
+SUFFIX = "_lora"
+"""What the id of an adapter VNode adds to that of its layer."""
 _PREFIX = "lora:"
 
 

@@ -1,9 +1,9 @@
-"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: import and export of models in the format of ``transformers``."""
+"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: import and export of models in the formats of ``transformers`` and ``peft``."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dcnr.model.analysis import analyse
 
@@ -13,13 +13,14 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Weights
     from dcnr.client.ports import Progress
     from dcnr.huggingface import Folder
+    from dcnr.huggingface.adapters import AdapterFolder
     from dcnr.ids import VNodeId
 
 
 def pretrained(
     source: str | Path, *, context: int | None = None, revision: str = "", on_progress: Progress | None = None
-) -> Folder:
-    """``dcnr.pretrained``: a published model, of which ``net.add_release`` makes a release.
+) -> Folder | AdapterFolder:
+    """``dcnr.pretrained``: a published model or LoRA adapter, of which ``net.add_release`` makes a release.
 
     ``source``: a folder, or the name OWNER/NAME or the address of a model on the Hugging Face Hub. What the cache of ``huggingface_hub``
     lacks is downloaded. ``context``: sequence length; by default as many as the model can read, but at most 1,024. ``revision``: a
@@ -30,18 +31,25 @@ def pretrained(
     does not give it.
     """
     from dcnr.huggingface import hub, read_definition, read_pretrained
+    from dcnr.huggingface.adapters import is_adapter, read_adapter
 
     where = hub.located(source, revision)
     if isinstance(where, Path):
-        return read_pretrained(where, context=context)
+        return read_adapter(where) if is_adapter(where) else read_pretrained(where, context=context)
     repo = hub.find(*where)
+    if repo.is_adapter:
+        return read_adapter(hub.download(repo, on_progress), origin=repo.origin)
     read_definition(hub.describe(repo), context=context)  # What is not supported need not be downloaded.
     return read_pretrained(hub.download(repo, on_progress), context=context, origin=repo.origin)
 
 
-def save_pretrained(weights: Weights, folder: str | Path, on_progress: Progress | None = None) -> str:
-    """``dcnr.save_pretrained``: write a model as a folder that ``transformers`` loads, with its tokenizer. The weights have the dtype in which
-    they are stored. Returns that of most of them.
+def save_pretrained(
+    weights: Weights, folder: str | Path, on_progress: Progress | None = None, *, merge: bool = False
+) -> str:
+    """``dcnr.save_pretrained``: write a model as a folder that ``transformers`` loads, with its tokenizer and a model card. The weights have
+    the dtype in which they are stored. Returns that of most of them.
+
+    A LoRA adapter is written as a folder that ``peft`` loads, or with ``merge`` as a complete model. Both are in float32.
 
     ``weights``: what ``net.weights`` gives. One VNode of them is in memory at a time. ``on_progress``: see :func:`pretrained`.
 
@@ -49,7 +57,19 @@ def save_pretrained(weights: Weights, folder: str | Path, on_progress: Progress 
     :class:`~dcnr.errors.UsageError` if the folder has a model already.
     """
     from dcnr.huggingface import write_pretrained
+    from dcnr.huggingface.adapters import write_adapter
+    from dcnr.huggingface.model_card import Provenance
 
+    details: dict[str, Any] = {
+        "provenance": Provenance(name=weights.name, origin=weights.origin, lora=weights.lora, base=weights.base),
+        "tokenizer": weights.tokenizer,
+        "chat_template": weights.chat_template,
+        "generation": weights.generation,
+        "licence": weights.licence,
+    }
+    if weights.lora is not None and not merge:
+        write_adapter(Path(folder), weights.definition, weights.read_adapter, **details)
+        return "float32"
     sizes = {vnode: info.parameter_bytes for vnode, info in analyse(weights.definition).vnodes.items()}
     done, total = 0, sum(sizes.values())
 
@@ -60,15 +80,7 @@ def save_pretrained(weights: Weights, folder: str | Path, on_progress: Progress 
         done += sizes[vnode]
         return {name.removeprefix(f"{vnode}."): array for name, array in weights.read_stored(vnode).items()}
 
-    dtype = write_pretrained(
-        Path(folder),
-        weights.definition,
-        read,
-        tokenizer=weights.tokenizer,
-        chat_template=weights.chat_template,
-        generation=weights.generation,
-        licence=weights.licence,
-    )
+    dtype = write_pretrained(Path(folder), weights.definition, read, **details)
     if on_progress is not None:
         on_progress("writing", done, total)
     return dtype

@@ -15,23 +15,27 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import Definition, json_bytes
+from dcnr.model.lora import SUFFIX, LoRA, lora_in
 from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef, is_sha256
-from dcnr.session.record import InitialCheckpoint, check_name
+from dcnr.session.record import InitialCheckpoint, Record, check_name
 
 FORMAT = 1
 CURRENT = "current"
 """A name for the release that was promoted last."""
 VALIDATION = "validation"
 """Key in :attr:`Release.origin` of the validation loss that two operators have computed."""
+BASE_ID = "base_id"
+"""Key in :attr:`Release.origin` of the id of the release to which a LoRA adapter applies."""
 TOKENIZER_CONFIG = "tokenizer_config"
 """Key in :attr:`Release.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
 but passes this key on."""
@@ -99,10 +103,11 @@ class Release:
     """License identifier, as in ``apache-2.0``; '' = not known."""
     origin: Mapping[str, str | int] = field(default_factory=dict)
     """Provenance of the weights: ``hub`` (a name) and ``revision``, ``folder``, or ``session`` and ``step``. ``base`` is the release with
-    which that session began, and ``validation`` the loss that two operators have computed, in thousandths."""
+    which that session began, and ``validation`` the loss that two operators have computed, in thousandths. :func:`derived_origin` and
+    :func:`trained_origin` have the other keys."""
 
     def __repr__(self) -> str:
-        return f"<release {self.name!r} of model {self.network_name!r}, {self.size_bytes / (1 << 20):,.1f} MiB>"
+        return f"<release {self.name!r} of model {self.network_name!r}, {self.own_bytes / (1 << 20):,.1f} MiB>"
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -128,6 +133,28 @@ class Release:
     @property
     def size_bytes(self) -> int:
         return sum({one.sha256: one.size_bytes for one in self.weights.values()}.values())
+
+    @property
+    def lora(self) -> LoRA | None:
+        """The settings of the release's LoRA adapter; ``None`` = it is a complete model, or only a later version knows them."""
+        with suppress(UsageError):
+            return lora_in(self.rewrites)
+        return None
+
+    @property
+    def base_id(self) -> str:
+        """The id of the release to which the adapter applies, and whose objects :attr:`weights` also names; '' = it is a complete model."""
+        return str(self.origin.get(BASE_ID, ""))
+
+    @property
+    def adapters(self) -> dict[VNodeId, WeightsObject]:
+        """The weights of the adapter VNodes; empty for a complete model."""
+        return {vnode: one for vnode, one in self.weights.items() if self.base_id and vnode.endswith(SUFFIX)}
+
+    @property
+    def own_bytes(self) -> int:
+        """Size of the weights without those of the base, for an adapter; otherwise :attr:`size_bytes`."""
+        return replace(self, weights=self.adapters).size_bytes if self.base_id else self.size_bytes
 
     @property
     def reads(self) -> str:
@@ -221,6 +248,31 @@ def tokenizer_of(definition: Definition, sha256: str) -> TokenizerRef:
     return TokenizerRef(kind="file", sha256=Sha256(sha256), vocab=max(sizes, default=0))
 
 
+def derived_origin(parent: Release, *, adapter: bool) -> dict[str, str | int]:
+    """Returns the part of :attr:`Release.origin` that follows from the release ``parent``, from which a new one derives: its name, the hub
+    model from which it descends (``base_hub``, ``base_revision``), and id and ``base_name`` of an adapter's base, which is no adapter."""
+    origin: dict[str, str | int] = {"base": parent.name}
+    for key in ("hub", "revision"):
+        if value := parent.origin.get(f"base_{key}" if "base" in parent.origin else key):
+            origin[f"base_{key}"] = value
+    if adapter:
+        origin |= {BASE_ID: parent.base_id or parent.id, "base_name": parent.origin.get("base_name", parent.name)}
+    return origin
+
+
+def trained_origin(session: str, record: Record, step: int, parent: Release | None, data: str) -> dict[str, str | int]:
+    """Returns the :attr:`Release.origin` of a checkpoint, with all that a model card needs after the session and its dataset are deleted.
+    ``parent``: the release with which the session began. ``data``: the name of the dataset, '' = not known."""
+    return {
+        "session": session,
+        "step": step,
+        **({} if parent is None else derived_origin(parent, adapter=record.recipe.lora is not None)),
+        "data": data or record.dataset[:12],
+        "examples": record.rows_train,
+        "recipe": json_bytes(record.recipe.to_json()).decode(),
+    }
+
+
 def release_in(source: InitialCheckpoint | None) -> str:
     """The id of the release with whose weights a session began; '' = it began otherwise."""
     session = "" if source is None else source.session
@@ -247,7 +299,7 @@ class Releases:
     """The releases of a store, as they result from replaying its release log.
 
     An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
-    name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one).
+    name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one). The ``add`` of an adapter also has ``base``.
     """
 
     def __init__(self) -> None:
@@ -256,6 +308,12 @@ class Releases:
         self.promoted: dict[str, list[str]] = {}
         """The promoted releases of each model, the current one last. The model that was promoted last, or rolled back, is the last."""
         self.deleted: set[str] = set()
+        self._bases: dict[str, str] = {}
+        """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
+
+    def adapters_of(self, id: str) -> list[str]:
+        """Ids of the existing adapter releases whose base is the release ``id``."""
+        return [adapter for adapter, base in self._bases.items() if base == id and adapter in self.known]
 
     @property
     def current(self) -> str:
@@ -271,6 +329,8 @@ class Releases:
                 case "add":
                     self.known.setdefault(release, float(value["unix_s"]))
                     self.deleted.discard(release)
+                    if base := value.get("base"):
+                        self._bases[release] = str(base)
                 case "delete" if all(release != releases[-1] for releases in self.promoted.values()):
                     self.known.pop(release, None)
                     self.deleted.add(release)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from dcnr.errors import UnknownName
 from dcnr.session.release import Release
@@ -25,12 +25,16 @@ def find_id(name: str, known: Iterable[str], what: str, see: str) -> str:
     return matches[0]
 
 
-def imported_model_names(releases: Iterable[Release]) -> dict[str, str]:
-    """Maps the name of each release to the name under which its model was imported, if it was. ``releases`` must be oldest first."""
+def imported_model_names(releases: Mapping[str, Release]) -> dict[str, str]:
+    """Maps the name of each release to the name under which its model was imported, if it was. ``releases``: by id, oldest first."""
     imported: dict[str, Release] = {}
-    for release in releases:  # A base is older than what was trained from it.
+    for release in releases.values():  # A base is older than what was trained from it.
         origin = release.origin
-        first = release if origin.keys() & {"hub", "folder"} else imported.get(str(origin.get("base")))
+        if release.base_id:  # An adapter may outlive the release from which it was trained, but not its base.
+            base = releases.get(release.base_id)
+            first = None if base is None else imported.get(base.name)
+        else:
+            first = release if origin.keys() & {"hub", "folder"} else imported.get(str(origin.get("base")))
         # A model file with a name of its own may have been trained with `--init-from`.
         if first is not None and first.network_name == release.network_name:
             imported[release.name] = first

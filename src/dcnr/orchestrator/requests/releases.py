@@ -18,7 +18,7 @@ from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Instant, StoreDelete
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
-from dcnr.model.rewrite import rewritten
+from dcnr.model.rewrite import of_weights, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
@@ -46,6 +46,7 @@ from dcnr.session.release import (
     entry_key,
     release_in,
     tokenizer_of,
+    trained_origin,
     weights_key,
 )
 
@@ -159,14 +160,14 @@ class StoredReleases:
     def _model_of(self, id: str) -> str:
         """The name under which the model of a release was imported; '' = it was not imported."""
         release = self._described.get(id)
-        return "" if release is None else imported_model_names(self._all.values()).get(release.name, "")
+        return "" if release is None else imported_model_names(self._all).get(release.name, "")
 
     def model_of_session(self, record: Record) -> str:
         """The name under which the model of a session was imported; '' = it was not imported."""
         base = self.base(record)
         if base is None or base.network_name != record.network_name:
             return ""
-        return imported_model_names(self._all.values()).get(base.name, "")
+        return imported_model_names(self._all).get(base.name, "")
 
     def init_name(self, record: Record) -> str:
         """The name of the release with which a session began; '' = none."""
@@ -243,6 +244,7 @@ class StoredReleases:
         if release.origin.keys() & {"session", VALIDATION}:
             raise InvalidData("origin: releases of sessions are made by promoting them")
         network = await self._check_new(release.name, release.network, release.dataset)
+        self._check_adapter(release)
         stateful = {v for v, info in rewritten(network, release.rewrites).vnodes.items() if info.parameters}
         if mismatched := sorted(stateful ^ release.weights.keys()):
             what = "has no weights" if mismatched[0] in stateful else "is not a VNode with weights"
@@ -252,9 +254,29 @@ class StoredReleases:
             await self._check_objects(request, release)
         return self._final_progress(release)
 
+    def _check_adapter(self, release: Release) -> None:
+        """Raises :class:`InvalidData` unless an uploaded release is a complete model, or an adapter with exactly the weights of its base."""
+        if release.rewrites != of_weights(release.rewrites):
+            raise InvalidData(
+                f"release {release.name!r}: found the rewrites {release.rewrites}, of which some are unknown or only for sessions"
+            )
+        if release.lora is None and not release.base_id:
+            return
+        base = self._all.get(release.base_id)
+        if base is None or base.base_id or release.lora is None:
+            raise InvalidData(
+                f"release {release.name!r}: an adapter needs LoRA settings, and a complete release as its base"
+            )
+        if base.network != release.network or any(release.weights.get(v) != one for v, one in base.weights.items()):
+            raise InvalidData(
+                f"release {release.name!r}: found another model or other weights than those of its base {base.name!r}"
+            )
+
     async def _check_objects(self, request: int, release: Release) -> None:
         """Verifies the hashes of a release's uploaded objects. Raises :class:`CorruptObject`."""
-        sizes = {weights_key(one.sha256): one.size_bytes for one in release.weights.values()}
+        base = self._all.get(release.base_id)
+        own = (one for vnode, one in release.weights.items() if base is None or vnode not in base.weights)
+        sizes = {weights_key(one.sha256): one.size_bytes for one in own}
         if release.tokenizer is not None:
             sizes[tokenizer_key(release.tokenizer.sha256)] = 0
         done = 0
@@ -262,7 +284,7 @@ class StoredReleases:
             if damaged := await self._effects.damaged((key,)):
                 raise CorruptObject(f"{key} is not as it was sent ({damaged[key]}): add the release again")
             done += size_bytes
-            self._report_progress(request, done, release.size_bytes)
+            self._report_progress(request, done, release.own_bytes)
 
     def _postpone_deletion(self) -> None:
         """Postpones the deletion of weights until the next object of a release can have arrived: each is uploaded with its own token."""
@@ -273,7 +295,7 @@ class StoredReleases:
         self._effects.respond(request, m.ReleaseProgress(done_bytes=done, size_bytes=size), last=False)
 
     def _final_progress(self, release: Release) -> m.ReleaseProgress:
-        size = release.size_bytes
+        size = release.own_bytes
         return m.ReleaseProgress(done_bytes=size, size_bytes=size, releases=(self._entry(release.id),))
 
     async def _add(self, release: Release) -> bool:
@@ -285,7 +307,10 @@ class StoredReleases:
         self._described[release.id] = release
         while release.id not in self._state.known:
             self.check_name(release.name)
-            await self._append("add", release=release.id, unix_s=self._effects.unix_s())
+            if release.base_id and release.base_id not in self._state.known:
+                raise Unavailable(f"the base of release {release.name!r} was deleted at the same time")
+            base = {"base": release.base_id} if release.base_id else {}
+            await self._append("add", release=release.id, unix_s=self._effects.unix_s(), **base)
             await self.fresh()
         await self._describe(sorted(self._state.deleted))
         return not _keys(self._deleted).isdisjoint(_keys([release]))
@@ -378,16 +403,25 @@ class StoredReleases:
         return Asked(lambda then: self._evaluate(owner, commit, rows, then, operator=operator))
 
     async def _weights(self, request: int, owner: Owner, commit: Base) -> Mapping[VNodeId, WeightsObject]:
-        """Copy the weights of a checkpoint inside the store, without the optimizer's state."""
+        """Copy the weights of a checkpoint inside the store, without the optimizer's state. The frozen weights of a LoRA session are not
+        copied: they are the objects of its base."""
         await owner.commits.load()
         assert commit.manifest is not None
         manifest = owner.commits.manifests.get(commit.manifest)
         if manifest is None:
             raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id} cannot be read")
-        size, done = sum(state.size_bytes for state in manifest.states.values()), 0
-        self._report_progress(request, done, size)
         weights: dict[VNodeId, WeightsObject] = {}
-        for vnode, state in manifest.states.items():
+        if owner.record.recipe.lora is not None:
+            parent = self.base(owner.record)
+            if parent is None or (base := self._all.get(parent.base_id or parent.id)) is None:
+                raise Unavailable(
+                    f"the base release of session {owner.id} is missing: `dcnr store check` shows what is lost"
+                )
+            weights.update(base.weights)
+        trained = {vnode: state for vnode, state in manifest.states.items() if vnode not in weights}
+        size, done = sum(state.size_bytes for state in trained.values()), 0
+        self._report_progress(request, done, size)
+        for vnode, state in trained.items():
             result = await self._effects.weights_of(object_key(owner.id, state.sha256))
             if result.damaged:
                 raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {result.damaged}")
@@ -400,20 +434,20 @@ class StoredReleases:
         self, owner: Owner, step: int, name: str, weights: Mapping[VNodeId, WeightsObject], validated: Mapping[str, int]
     ) -> Release:
         record, base = owner.record, self.base(owner.record)
-        inherited = {} if base is None else {"base": base.name}
+        data = await self._effects.dataset(record.dataset)
         return Release(
             name=name,
             network=owner.written.id,
             network_name=owner.written.definition.name,
             weights=weights,
-            rewrites=record.rewrites,
+            rewrites=of_weights(record.rewrites),
             tokenizer=await self.tokenizer(owner),
             dataset=record.dataset,
             columns=record.recipe.columns,
             chat_template="" if base is None else base.chat_template,
             generation={} if base is None else base.generation,
             licence="" if base is None else base.licence,
-            origin={"session": owner.id, "step": step, **inherited, **validated},
+            origin={**trained_origin(owner.id, record, step, base, "" if data is None else data.name), **validated},
         )
 
     def base(self, record: Record) -> Release | None:
@@ -488,10 +522,13 @@ class StoredReleases:
         return base
 
     def _trained_from(self, id: str) -> Release | None:
-        """The release with which the session of release ``id`` began. One that has got the same name later does not count."""
+        """The release with which the session of release ``id`` began, or else an adapter's base. One that has got the same name later does
+        not count."""
         known = self._all
-        name = known[id].origin.get("base") if id in known else None
-        return next((known[older] for older in takewhile(id.__ne__, known) if known[older].name == name), None)
+        if id not in known:
+            return None
+        name, base = known[id].origin.get("base"), known.get(known[id].base_id)
+        return next((known[older] for older in takewhile(id.__ne__, known) if known[older].name == name), base)
 
     # --- deleting -------------------------------------------------------------------------------------------
 
@@ -499,6 +536,13 @@ class StoredReleases:
         await self._sessions.all_fresh()
         while id in self._state.known:
             name = self._described[id].name if id in self._described else id
+            if adapters := self._state.adapters_of(id):
+                names = ", ".join(
+                    repr(self._described[one].name) if one in self._described else one[:12] for one in adapters
+                )
+                raise Refused(
+                    f"release {name!r} is the base of the adapter{'s' * (len(adapters) > 1)} {names}: delete that first"
+                )
             if users := self._users(id):
                 several = "s" * (len(users) > 1)
                 raise Refused(f"release {name!r} is in use: session{several} {', '.join(users)} began with it")

@@ -6,7 +6,7 @@ import hashlib
 import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dcnr.errors import NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
@@ -28,6 +28,8 @@ class Finding:
     key: str
     problem: str
     has_copy: bool = False
+    part_of: str = ""
+    """If the object belongs to the base of an adapter release: both, in words."""
 
 
 async def check(
@@ -78,10 +80,23 @@ class _Walk:
                     releases.take(data)
         for id in releases.known:
             await self._object(release.description_key(id))
+        for id in releases.known if self._findings else ():
+            await self._name_base(id)
         for session, own in sorted(layout.sessions_in(keys).items()):
             if session not in skip:
                 await self._session(session, own)
         return self._findings
+
+    async def _name_base(self, id: str) -> None:
+        """If release ``id`` is an adapter, says so in the findings about its base's description and weights."""
+        with suppress(ProtocolError):
+            adapter = release.Release.from_bytes(await read(self._store, release.description_key(id)) or b"")
+            shared = (one for vnode, one in adapter.weights.items() if vnode not in adapter.adapters)
+            keys = {release.description_key(adapter.base_id), *(release.weights_key(one.sha256) for one in shared)}
+            for key in keys & self._findings.keys() if adapter.base_id else ():
+                name = str(adapter.origin.get("base_name"))
+                part_of = f"release {name!r}, the base of the adapter {adapter.name!r}"
+                self._findings[key] = replace(self._findings[key], part_of=part_of)
 
     def _note(self, key: str, problem: str, *, has_copy: bool) -> None:
         self._findings[key] = Finding(key=key, problem=problem, has_copy=has_copy)

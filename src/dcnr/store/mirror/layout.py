@@ -100,7 +100,8 @@ def _named(key: str, data: bytes) -> dict[str, bool]:
     if key.startswith(release.DESCRIPTIONS):
         made = release.Release.from_bytes(data)
         weights = (release.weights_key(one.sha256) for one in made.weights.values())
-        return dict.fromkeys((definition_key(made.network), *weights, *_tokenizer(made.tokenizer)), True)
+        base = (release.description_key(made.base_id),) if made.base_id else ()
+        return dict.fromkeys((*base, definition_key(made.network), *weights, *_tokenizer(made.tokenizer)), True)
     if key.startswith("releases/log/"):
         entry = json.loads(data)
         return {release.description_key(entry["release"]): False} if entry["do"] == "add" else {}

@@ -1,0 +1,315 @@
+"""Reads and writes LoRA adapters as ``peft`` folders: ``adapter_config.json`` and ``adapter_model.safetensors``.
+
+peft has a pair of matrices, a rank and a scale for each module. DCNR has a pair for each target (:mod:`dcnr.model.adapters`), with one rank
+and one scale for all. GPT-2's module ``c_attn`` has the three targets q, k and v.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from safetensors.numpy import save
+
+from dcnr.errors import InvalidData, InvalidNetwork, UnknownName, UsageError
+from dcnr.huggingface import hub_cache
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, AdapterConfig, read_adapter_config
+from dcnr.huggingface.exporting import (
+    FamilyMatch,
+    match_family,
+    prepare_folder,
+    write_card,
+    write_json,
+    write_tokenizer,
+)
+from dcnr.huggingface.families import tensors
+from dcnr.huggingface.importing import weight_object
+from dcnr.huggingface.model_card import Provenance
+from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
+from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
+from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, tensors_in
+from dcnr.ids import VNodeId
+from dcnr.model.adapters import parts
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA
+from dcnr.model.network import Network
+from dcnr.model.rewrite import rewritten
+from dcnr.runtime.tensors import widened
+from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG, Release, derived_origin
+
+_PREFIX = "base_model.model."
+_TENSOR = re.compile(rf"{re.escape(_PREFIX)}(.+)\.lora_([AB])\.weight")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Module:
+    """A linear layer of ``transformers`` that has a LoRA adapter, with a weight of the shape [rows, columns]."""
+
+    adapter: VNodeId
+    rows: int
+    columns: int
+    targets: Mapping[str, slice]
+    """The rows of the module that each of its LoRA targets has."""
+
+
+def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Module]:
+    """Returns the modules that ``lora`` adapts, by their names in ``transformers``."""
+    adapted, modules = rewritten(network, [lora.rewrite]), {}
+    for tensor in tensors(match.family, match.written):
+        layer = match.nodes[tensor.vnode]
+        if layer not in adapted.adapters:
+            continue
+        at = {(part.matrix, part.first): part for part in parts(adapted, layer)}
+        targets, row, columns = {}, 0, 0
+        for name, first, rows in tensor.parts:
+            if (part := at.get((name, first))) is not None:
+                targets[part.target], columns = slice(row, row + rows), part.columns
+            row += rows
+        if targets:
+            name = f"{match.family.prefix}.{tensor.name.removesuffix('.weight')}"
+            modules[name] = _Module(adapter=adapted.adapters[layer], rows=row, columns=columns, targets=targets)
+    return modules
+
+
+# --- export ------------------------------------------------------------------------------------------------
+
+
+def write_adapter(
+    folder: Path,
+    definition: Definition,
+    weights: Callable[[VNodeId], Mapping[str, Array]],
+    provenance: Provenance,
+    *,
+    tokenizer: bytes = b"",
+    chat_template: str = "",
+    generation: Mapping[str, Any] | None = None,
+    licence: str = "",
+) -> None:
+    """Write the adapter of ``provenance`` into ``folder``, in float32. ``weights`` returns the parameters of an adapter VNode. The other
+    arguments and the errors are those of :func:`~dcnr.huggingface.exporting.write_pretrained`."""
+    lora, base, network = provenance.lora, provenance.base, analyse(definition)
+    assert lora is not None
+    match = match_family(network, tokenizer)
+    modules = _modules(network, match, lora)
+    prepare_folder(folder)
+    arrays: dict[str, Array] = {}
+    widths: dict[str, int] = {}
+    for name, module in modules.items():
+        own = weights(module.adapter)
+        # Several targets are one adapter of the sum of their ranks, with a block-diagonal B.
+        b = np.zeros((module.rows, len(module.targets) * lora.rank), np.float32)
+        for number, (target, rows) in enumerate(module.targets.items()):
+            b[rows, number * lora.rank : (number + 1) * lora.rank] = widened(own[f"{target}.b"]).T
+        arrays[f"{_PREFIX}{name}.lora_A.weight"] = np.concatenate([widened(own[f"{t}.a"]) for t in module.targets])
+        arrays[f"{_PREFIX}{name}.lora_B.weight"] = b
+        parent, last = name.split(".")[-2:]
+        # In GPT-2, the attention and the feed-forward network both have a `c_proj`.
+        widths[f"{parent}.{last}" if last == "c_proj" else last] = len(module.targets)
+    (folder / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
+    write_tokenizer(folder, tokenizer, chat_template, generation or {}, match.written.positions)
+    write_card(folder, provenance, licence, library="peft")
+    alpha = int(lora.alpha) if lora.alpha == int(lora.alpha) else lora.alpha
+    config = {
+        "peft_type": "LORA",
+        "task_type": "CAUSAL_LM",
+        "base_model_name_or_path": None if base is None else base.origin.get("hub", base.name),
+        "revision": None if base is None else base.origin.get("revision"),
+        "r": lora.rank,
+        "lora_alpha": alpha,
+        "rank_pattern": {name: width * lora.rank for name, width in widths.items() if width > 1},
+        "alpha_pattern": {name: width * alpha for name, width in widths.items() if width > 1},
+        "target_modules": list(widths),
+        "fan_in_fan_out": match.family.transposed,
+        "bias": "none",
+        "lora_dropout": 0.0,
+        "inference_mode": True,
+    }
+    # Written last, so that an incomplete folder is never taken for an adapter.
+    write_json(folder / ADAPTER_CONFIG, config)
+
+
+# --- import ------------------------------------------------------------------------------------------------
+
+
+def is_adapter(folder: Path) -> bool:
+    """Whether a folder has a peft adapter, and no complete model."""
+    complete = any(file_in(folder, name).is_file() for name in (WEIGHTS, INDEX))
+    return file_in(folder, ADAPTER_CONFIG).is_file() and not complete
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FittedAdapter:
+    """A peft adapter, converted to the adapter VNodes of its base model. Implements the port ``Pretrained`` of the client library."""
+
+    definition: Definition = field(repr=False)
+    parameters: int
+    size_bytes: int
+    tokenizer: bytes = field(repr=False)
+    chat_template: str = field(repr=False)
+    generation: Mapping[str, Any]
+    licence: str
+    origin: Mapping[str, str | int]
+    ignored: tuple[str, ...] = ()
+    _adapters: Mapping[VNodeId, Mapping[str, Array]] = field(repr=False)
+
+    def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
+        """Yields the weights of each adapter VNode as a state object (:mod:`dcnr.session.state_format`)."""
+        return ((vnode, weight_object(parameters)) for vnode, parameters in self._adapters.items())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Pair:
+    """The matrices of one target in one layer: A [rank, columns] and B transposed [rank, rows], whose product is scaled by ``scale``."""
+
+    a: Array
+    b: Array
+    scale: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AdapterFolder:
+    """A LoRA adapter in a local ``peft`` folder. Implements the port ``PretrainedAdapter`` of the client library."""
+
+    folder: Path
+    origin: Mapping[str, str | int]
+    config: AdapterConfig = field(repr=False)
+    _stored: Mapping[str, Mapping[str, FileTensor]] = field(repr=False)
+    """The tensors ``A`` and ``B`` of each module."""
+
+    def base_among(self, releases: Sequence[Release]) -> Release:
+        """Finds the release that ``base_model_name_or_path`` means. Raises :class:`UnknownName`, and :class:`UsageError` if several do."""
+        named, revision = self.config.base, self.config.revision
+        path = Path(named.replace("\\", "/"))
+        cached = hub_cache.origin_in(path)
+        hub, revision = str(cached.get("hub", named)).lower(), str(cached.get("revision", revision))
+        # A release knows the commit of its weights, but not the branches and tags that pointed to it.
+        commit = revision if re.fullmatch("[0-9a-f]{7,40}", revision) else ""
+        complete = [
+            one for one in releases if not one.base_id and str(one.origin.get("revision", commit)).startswith(commit)
+        ]
+        tests: tuple[Callable[[Release], bool], ...] = (
+            lambda one: one.name == named,
+            # The oldest models of the hub also have a name without an owner, such as gpt2.
+            lambda one: "hub" in one.origin and f"/{one.origin['hub']}".lower().endswith(f"/{hub}"),
+            lambda one: one.origin.get("folder") == path.name,
+        )
+        found = next(filter(None, (list(filter(test, complete)) for test in tests)), [])
+        if not found:
+            wanted = f"{named!r}" + f" at revision {commit[:12]}" * bool(commit)
+            problem = (
+                f"its base model {wanted} is no release: import it first, or" if named else "it names no base model:"
+            )
+            raise UnknownName(f"{self.folder}: {problem} choose the base release with --base (base= in Python)")
+        if any(one.weights != found[0].weights for one in found):
+            names = some([one.name for one in found])
+            raise UsageError(f"base is missing: the base model {named!r} may be any of {names}", argument="base")
+        return found[0]
+
+    def fitted(self, base: Release, definition: Definition, tokenizer: bytes) -> tuple[LoRA, FittedAdapter]:
+        """Converts the adapter for ``base``, whose model and tokenizer file are given. Raises :class:`InvalidData` if it does not fit."""
+        network = analyse(definition)
+        try:
+            match = match_family(network, tokenizer)
+        except InvalidNetwork as error:
+            raise InvalidData(f"{self.folder}: the adapter fits no layer of {base.name!r}: {error}") from error
+        every = _modules(network, match, LoRA())
+        if unknown := [name for name in self._stored if name not in every]:
+            raise InvalidData(
+                f"{self.folder}: the adapter of {some(unknown)} fits no layer of {base.name!r}, expected only linear layers of its "
+                f"blocks, such as {next(iter(every))}. Is this its base model? Adapters of embeddings and lm_head are not supported"
+            )
+        pairs = {(name, t): pair for name in self._stored for t, pair in self._pairs(name, every[name], base.name)}
+        largest = max(pairs.values(), key=lambda pair: len(pair.a))
+        rank, targets = len(largest.a), {target for _, target in pairs}
+        everywhere = targets == {target for module in every.values() for target in module.targets}
+        try:
+            # Rounded, so that the division and multiplication give an alpha of 16 back as 16.
+            alpha = float(f"{largest.scale * rank:.12g}")
+            lora = LoRA(rank=rank, alpha=alpha, targets=() if everywhere else tuple(sorted(targets)))
+        except UsageError as error:
+            raise InvalidData(f"{self.config.path}: {error}") from error
+        adapters: dict[VNodeId, dict[str, Array]] = {}
+        for name, module in _modules(network, match, lora).items():
+            for target, rows in module.targets.items():
+                # Ranks and layers that the file lacks get B = 0 and a random A, like a new adapter, so that they can be trained further.
+                random, bound = np.random.RandomState(zlib.crc32(f"{name} {target}".encode())), module.columns**-0.5
+                a = random.uniform(-bound, bound, (rank, module.columns)).astype(np.float32)
+                b = np.zeros((rank, rows.stop - rows.start), np.float32)
+                if (pair := pairs.get((name, target))) is not None:
+                    a[: len(pair.a)], b[: len(pair.b)] = pair.a, pair.b * np.float32(pair.scale * rank / alpha)
+                adapters.setdefault(module.adapter, {}).update({f"{target}.a": a, f"{target}.b": b})
+        parameters = sum(array.size for own in adapters.values() for array in own.values())
+        tokenizer, generation = self._tokenizer(base, tokenizer, match)
+        return lora, FittedAdapter(
+            definition=definition,
+            parameters=parameters,
+            size_bytes=4 * parameters,
+            tokenizer=tokenizer,
+            chat_template=read_template(self.folder) or base.chat_template,
+            generation=generation,
+            licence=read_licence(self.folder) or base.licence,
+            origin={**self.origin, **derived_origin(base, adapter=True)},
+            _adapters=adapters,
+        )
+
+    def _pairs(self, name: str, module: _Module, base: str) -> Iterator[tuple[str, _Pair]]:
+        """Reads the matrices of a module, and yields those of each of its targets."""
+        if not self.config.targets(name):
+            raise self.config.refusal("target_modules", f"a selection with {name}, which {ADAPTER_WEIGHTS} has")
+        rank, matrices = self.config.rank(name), []
+        for letter, shape in (("A", (rank, module.columns)), ("B", (module.rows, rank))):
+            tensor, where = self._stored[name].get(letter), f"{self.folder / ADAPTER_WEIGHTS}: {name}.lora_{letter}"
+            if tensor is None or tensor.shape != shape:
+                found = "no such tensor" if tensor is None else f"shape {list(tensor.shape)}"
+                raise InvalidData(f"{where}: found {found}, expected shape {list(shape)} for rank {rank} on {base!r}")
+            if tensor.dtype not in DTYPES:
+                raise InvalidData(f"{where}: found dtype {tensor.dtype}, expected {', '.join(DTYPES)}")
+            matrices.append(widened(tensor.read()))
+            if not np.isfinite(matrices[-1]).all():
+                raise InvalidData(f"{where}: found NaN or infinity, expected finite numbers")
+        (a, b), scale = matrices, self.config.alpha(name) / rank
+        for target, rows in module.targets.items():
+            # A target needs only the ranks that reach its rows, which undoes the export of several targets as one module.
+            used = b[rows].any(axis=0) if len(module.targets) > 1 and b.any() else np.ones(len(a), bool)
+            if used.any():
+                yield target, _Pair(a=a[used], b=b[rows].T[used], scale=scale)
+
+    def _tokenizer(self, base: Release, tokenizer: bytes, match: FamilyMatch) -> tuple[bytes, Mapping[str, Any]]:
+        """Returns the tokenizer file and generation defaults: the base's, with the changes of the tokenizer in the adapter's folder."""
+        if not file_in(self.folder, TOKENIZER).is_file():
+            return tokenizer, base.generation
+        own = read_tokenizer(self.folder, {"model_type": match.family.model_type}, match.written.vocab)
+        if not tokenizer or token_ids(own.data) != token_ids(tokenizer):
+            return own.data, {**base.generation, **own.generation}
+        names = {key: value for key, value in own.generation[TOKENIZER_CONFIG].items() if key != SAME_IDS}
+        return tokenizer, {**base.generation, TOKENIZER_CONFIG: {**base.generation.get(TOKENIZER_CONFIG, {}), **names}}
+
+
+def read_adapter(folder: Path, *, origin: Mapping[str, str | int] | None = None) -> AdapterFolder:
+    """Read a ``peft`` folder. ``origin``: see :func:`~.importing.read_pretrained`. Raises :class:`InvalidData` unless it is plain LoRA."""
+    config = read_adapter_config(file_in(folder, ADAPTER_CONFIG))
+    path = file_in(folder, ADAPTER_WEIGHTS)
+    if not path.is_file():
+        pickled = ", but adapter_model.bin, a pickle file" * file_in(folder, "adapter_model.bin").is_file()
+        raise InvalidData(
+            f"{folder}: found no {ADAPTER_WEIGHTS}{pickled}, expected weights in this format, which `save_pretrained` of peft writes"
+        )
+    stored: dict[str, dict[str, FileTensor]] = {}
+    others = []
+    for name, tensor in tensors_in(path).items():
+        if (matrix := _TENSOR.fullmatch(name)) is None:
+            others.append(name.removeprefix(_PREFIX))
+        else:
+            stored.setdefault(matrix[1], {})[matrix[2]] = tensor
+    if others or not stored:
+        raise InvalidData(
+            f"{path}: found {some(others) or 'no tensors'}, expected only lora_A and lora_B of linear layers, below {_PREFIX[:-1]}: "
+            "embeddings, biases and whole modules are not supported"
+        )
+    return AdapterFolder(folder=folder, origin=origin or hub_cache.origin_of(folder), config=config, _stored=stored)

@@ -1,0 +1,91 @@
+"""Writes the model card (``README.md``) of an export: base model, license, training data and recipe."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import yaml
+
+from dcnr.model.lora import LoRA
+from dcnr.session.release import Release
+
+_HUB_LICENCE = re.compile(
+    r"mit|isc|ncsa|zlib|wtfpl|unlicense|unknown|other|gemma|llama\d(\.\d)?|[al]?gpl(-\d\.\d)?|(apache|afl|artistic|bsl|cc0|ecl|epl|eupl|mpl|osl)-\d\.\d"
+    r"|bsd(-[23]-clause(-clear)?)?|cc(-by(-nc)?(-sa|-nd)?-\d\.\d)?|((bigcode|bigscience|creativeml)-)?openrail(-m|\+\+)?|bigscience-bloom-rail-1\.0"
+)
+"""Matches the usual values that the Hub accepts for ``license``. It rejects a card with an unknown one, which needs ``license_name``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Provenance:
+    """Where exported weights come from, for their model card."""
+
+    name: str = ""
+    origin: Mapping[str, str | int] = field(default_factory=dict)
+    """As in :attr:`dcnr.session.release.Release.origin`."""
+    lora: LoRA | None = None
+    base: Release | None = None
+    """The release to which the adapter ``lora`` applies."""
+
+
+def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
+    """Returns a model card with YAML front matter. ``library``: ``peft`` for an adapter, or ``transformers`` for a complete model."""
+    origin, lora, base = provenance.origin, provenance.lora, provenance.base
+    hub, revision = origin.get("base_hub", ""), origin.get("base_revision", "")
+    facts = {"Base model": "none, it was trained from scratch" if "session" in origin else "not known"}
+    if base is None and "hub" in origin:  # An imported model.
+        hub, revision = origin["hub"], origin.get("revision", "")
+    on_hub = f"{_code(hub)}, revision {_code(revision)}" if hub else ""
+    if (name := origin.get("base", hub) if base is None else base.name) != hub:
+        facts["Base model"] = f"the DCNR release {_code(name)}" + f", which comes from {on_hub}" * bool(hub)
+    elif hub:
+        facts["Base model"] = on_hub
+    if base is not None and origin.get("base", base.name) != base.name:
+        facts["Continues the adapter"] = _code(origin["base"])
+    if base is not None and (source := origin.get("hub") or origin.get("folder")):
+        facts["Imported from"] = _code(source)
+    facts["License"] = _code(licence) if licence else "not known"
+    if "data" in origin:
+        facts["Data"] = f"{_code(origin['data'])}, {_code(origin.get('examples', '?'))} training examples"
+    if lora is not None:
+        facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
+    if "step" in origin:
+        facts["Steps trained"] = _code(origin["step"])
+
+    front: dict[str, Any] = {"library_name": library, "pipeline_tag": "text-generation", **_licence_fields(licence)}
+    # An adapter only fits the exact weights of its base.
+    if hub and (library != "peft" or (base is not None and "hub" in base.origin)):
+        front["base_model"] = str(hub)
+    front["tags"] = ["dcnr", *["lora"] * (lora is not None)]
+    kind = "A LoRA adapter for `peft`" if library == "peft" else "A model for `transformers`"
+    lines = ["---", yaml.safe_dump(front, sort_keys=False).rstrip(), "---", ""]
+    lines += [f"# {_code(provenance.name or 'model')}", "", f"{kind}, exported from DCNR.", ""]
+    lines += [f"- **{label}:** {text}" for label, text in facts.items()]
+    if recipe := _recipe(origin.get("recipe")):
+        lines += ["", "## Training recipe", "", *(f"    {line}" for line in recipe.splitlines())]
+    return "\n".join(lines) + "\n"
+
+
+def _licence_fields(licence: str) -> dict[str, str]:
+    if not licence or _HUB_LICENCE.fullmatch(licence):
+        return {"license": licence} if licence else {}
+    return {"license": "other", "license_name": re.sub(r"[^a-z0-9.]+", "-", licence.lower())}
+
+
+def _recipe(stored: object) -> str:
+    """Formats the recipe of a release's origin as YAML; '' = it has none."""
+    try:
+        return yaml.safe_dump(json.loads(str(stored)), sort_keys=False, default_flow_style=None)
+    except (ValueError, RecursionError):
+        return ""
+
+
+def _code(value: object) -> str:
+    """Formats a user's text as a Markdown code span on one line, in which links, images and HTML have no effect."""
+    text = "".join(character if character.isprintable() else " " for character in str(value))
+    fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
+    return f"{fence} {text} {fence}" if "`" in text or not text else f"`{text}`"
