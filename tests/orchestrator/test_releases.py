@@ -173,7 +173,15 @@ def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     (entry,) = first.releases
     release = Release.from_bytes(entry.description)
     assert (entry.promoted, entry.current) == (True, True)
-    assert release.origin == {"session": stage.session, "step": step}
+    recipe = release.origin["recipe"]
+    assert release.origin == {
+        "session": stage.session,
+        "step": step,
+        "data": "simulated",
+        "examples": 50,
+        "recipe": recipe,
+    }
+    assert Recipe.from_bytes(str(recipe).encode()).steps == 400
     assert {v: one.sha256 for v, one in release.weights.items()} == {
         v: one.sha256 for v, one in a_release("", the_network(), weights(stage.checkers.oracle, step)).weights.items()
     }

@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.memory import mb
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.recipe import INFERENCE
+from dcnr.session.recipe import INFERENCE, LORA
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
@@ -35,6 +35,8 @@ class ReplicaNeeds:
     """Least memory with which a PNode can serve the model."""
     flops: int
     """Floating-point operations per token."""
+    lora: bool = False
+    """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
     node_types: frozenset[str]
 
 
@@ -92,6 +94,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "not trusted at the moment, because its results differ from those of others"
     if INFERENCE not in node.capabilities.features:
         return "too old to serve models, upgrade it"
+    if need.lora and LORA not in node.capabilities.features:
+        return "too old to serve LoRA adapters, upgrade it"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:
         return "without the node types of this model, install the version or package that has them"

@@ -62,6 +62,7 @@ class ModelVersion:
             serving=self.id,
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least,
+            lora=bool(self.owner.network.adapters),
             flops=2 * network.parameter_count,
             node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
         )

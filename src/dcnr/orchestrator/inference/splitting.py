@@ -12,6 +12,7 @@ from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
@@ -148,10 +149,10 @@ def _nearest(cuts: Sequence[int], size: Callable[[int], int], target: float) -> 
 
 
 def states_of(network: Network, part: m.ModelPart, stored: Collection[VNodeId]) -> set[VNodeId]:
-    """The VNodes of ``stored`` whose weights a stage reads: its own, their fused heads, and the holders of tied weights."""
+    """The VNodes of ``stored`` whose weights a stage reads: its own, their fused heads and LoRA adapters, and the holders of tied weights."""
     read = set(part.vnodes)
     for vnode in part.vnodes:
-        read.update(network.heads.get(vnode, ()))
+        read.update((*network.heads.get(vnode, ()), VNodeId(f"{vnode}{SUFFIX}")))
         if (holder := network.vnodes[vnode].tied_to) is not None:
             read.add(holder)
     return read.intersection(stored)
