@@ -12,7 +12,7 @@ from dcnr.model import templates
 from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import lora_in
-from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.rewrite import TRAINING, for_serving, rewritten
 from dcnr.session.recipe import Recipe
 
 SIZES = {"layers": 2, "dim": 16, "heads": 2, "vocab": 32, "context": 12, "precision": "float64"}
@@ -76,6 +76,17 @@ def test_adapters_on_trimmed_rows_have_the_loss_and_gradients_of_merged_weights_
         of_matrix = lora.scale * whole[layer][part.matrix][part.first : part.first + part.rows]
         torch.testing.assert_close(gradients[adapter][part.a], weights[adapter][part.b] @ of_matrix)
         torch.testing.assert_close(gradients[adapter][part.b], weights[adapter][part.a] @ of_matrix.T)
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_training_and_serving_have_the_same_adapters(name):
+    written = analyse(MODELS[name]().definition())
+    trained = rewritten(written, (*TRAINING, dcnr.LoRA().rewrite))
+    served = rewritten(written, for_serving(trained.rewrites))
+    assert trained.adapters == served.adapters
+    assert ("tied_head" in trained.rewrites) == (name != "llama"), "logits are computed in chunks"
+    assert served.results == written.results
+    assert rewritten(written, trained.rewrites) == trained
 
 
 def test_placement_and_further_padding_change_no_bit():

@@ -82,7 +82,8 @@ def _config(lora: LoRA, chosen: list[AdapterPart]) -> dict[str, ConfigValue]:
 def _output_heads(network: Network) -> set[VNodeId]:
     """Returns the nodes that directly feed a loss or an output, and those that share their weight with another node."""
     definition = network.definition
-    costs = {cost.node_id for cost in definition.costs}
+    # A head that is fused with its loss is no node any more, and what feeds it is no head.
+    costs = {cost.node_id for cost in definition.costs if network.vnodes[cost.node_id].tied_to is None}
     return {
         *(edge.source for edge in definition.edges if edge.target in costs),
         *(output.node_id for output in definition.outputs),

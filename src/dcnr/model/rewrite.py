@@ -7,7 +7,7 @@ session's record names those that it was trained with.
   projection, under the ``stack``'s id; not if they name Muon, which works on each node's whole matrices. A session's own Muon and
   ``--clip-scope vnode`` are no part of the file, and take the fused node as their unit.
 - ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
-  since inference needs the logits.
+  since inference needs the logits. With LoRA or trimmed padding, it is also done if the logits are a declared output.
 
 A recipe asks for three more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose names contain their settings:
 
@@ -61,9 +61,15 @@ def rewritten(network: Network, names: Collection[str]) -> Network:
     for name in names:
         if (context := name.removeprefix("context:")) != name and context.isdecimal():
             run = replace(with_context(run, int(context)), rewrites=(*run.rewrites, name))
+    try:
+        lora = lora_in(names)
+    except UsageError as error:
+        raise InvalidNetwork([str(error)]) from error
     for name in TRAINING:
         if name not in names:
             continue
+        if name == "tied_head" and (lora is not None or "trim_padding" in names):
+            run = _without_head_outputs(run)
         change = _RULES[name](run)
         if not change.nodes:
             continue
@@ -79,10 +85,6 @@ def rewritten(network: Network, names: Collection[str]) -> Network:
         if name == "attention_heads":
             heads |= {vnode: _stacked(run, vnode) for vnode, node in change.nodes.items() if node is not None}
         run = replace(analyse(definition), id=network.id, rewrites=(*run.rewrites, name), heads=heads)
-    try:
-        lora = lora_in(names)
-    except UsageError as error:
-        raise InvalidNetwork([str(error)]) from error
     if lora is not None:
         run = with_adapters(run, lora)
     if "trim_padding" in names:
@@ -237,6 +239,14 @@ def _colocation(info: VNodeInfo) -> tuple[ConfigValue, ConfigValue]:
 
 
 # --- a tied head with its loss -------------------------------------------------------------------------------
+
+
+def _without_head_outputs(network: Network) -> Network:
+    """Returns the model without the declared outputs of heads that could otherwise be fused with their loss."""
+    bare = replace(network, definition=replace(network.definition, outputs=()))
+    fused = _tied_head(bare).nodes
+    outputs = tuple(output for output in network.definition.outputs if output.node_id not in fused)
+    return replace(network, definition=replace(network.definition, outputs=outputs))
 
 
 def _tied_head(network: Network) -> _GraphEdit:
