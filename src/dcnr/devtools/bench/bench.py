@@ -12,7 +12,7 @@ from dcnr.errors import UsageError
 
 BENCHMARKS = {
     "train": ("dcnr.devtools.bench.train", "pipeline-parallel throughput and memory, against PyTorch"),
-    "finetune": ("dcnr.devtools.bench.finetune", "GPT-2 fine-tuning throughput, against transformers"),
+    "finetune": ("dcnr.devtools.bench.finetune", "fine-tuning throughput, against transformers or peft"),
     "gradients": ("dcnr.devtools.bench.gradients", "validation loss with quantized gradients"),
     "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup: 2 real PNodes, up to 1,000 simulated"),
     "group": ("dcnr.devtools.bench.group", "throughput and memory of a group of two, against one PNode"),
@@ -34,6 +34,8 @@ BENCHMARKS = {
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
+WITH_LORA = {"finetune": "dcnr.devtools.bench.finetune_lora", "gradients": "dcnr.devtools.bench.dates"}
+"""The modules that ``--lora`` runs instead."""
 
 
 @command
@@ -75,6 +77,7 @@ def bench(
             help="For scale: only simulate, with up to this many PNodes, or with 0 only run real ones. Default: both, with up to 100.",
         ),
     ] = None,
+    lora: Annotated[bool, typer.Option("--lora", help=f"For {', '.join(WITH_LORA)}: train LoRA adapters.")] = False,
 ) -> None:
     """Run a benchmark on this machine. Prints one JSON line per figure, with raw samples. Takes minutes; end other programs first."""
     if name not in BENCHMARKS:
@@ -92,7 +95,9 @@ def bench(
     for option in chosen:
         if name != options[option][0]:
             raise UsageError(f"--{option} applies to the benchmark {options[option][0]}, not to {name}")
-    benchmark = importlib.import_module(BENCHMARKS[name][0])
+    if lora and name not in WITH_LORA:
+        raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
+    benchmark = importlib.import_module(WITH_LORA[name] if lora else BENCHMARKS[name][0])
     for figure in benchmark.measure(rounds, **chosen):
         print_json(figure)
 

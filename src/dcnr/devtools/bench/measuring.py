@@ -47,10 +47,10 @@ def random_tokens(vocab: int, context: int, sequences: int) -> dict[str, Any]:
     return {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]}
 
 
-def peak_bytes() -> int:
-    """Return the peak resident memory of this process, in bytes."""
-    status = Path("/proc/self/status")
-    if not status.exists():
+def peak_bytes(pid: int | str = "self") -> int:
+    """Return the peak resident memory of a process, in bytes. That of another process is only known on Linux."""
+    status = Path(f"/proc/{pid}/status")
+    if not status.exists() and pid == "self":
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     # On Linux, getrusage() includes the process that started this one.
     (line,) = (line for line in status.read_text().splitlines() if line.startswith("VmHWM:"))
