@@ -164,7 +164,7 @@ class Meter:
         self.loss: float | None = None
         self.validation: float | None = None
         self.unit = "tokens"
-        """Unit of the throughput: ``tokens`` or, if the model does not predict any, ``rows`` (examples), as in the keys of logs."""
+        """Unit of the throughput: ``tokens`` or, for chats and models that predict none, ``rows`` (examples), as in the keys of logs."""
         self._recent: deque[tuple[float, int]] = deque(maxlen=SPEED_STEPS + 1)
 
     def take(self, event: e.SessionEvent) -> None:
@@ -203,5 +203,7 @@ class Meter:
         if self.validation is not None:
             parts.append(f"validation {self.validation:.4f}")
         if self.per_s:
-            parts.append(f"{self.per_s:,.0f} {'examples' if self.unit == 'rows' else self.unit}/s")
+            parts.append(
+                f"{self.per_s:,.{0 if self.per_s >= 10 else 2}f} {'examples' if self.unit == 'rows' else self.unit}/s"
+            )
         return "  ".join(parts)

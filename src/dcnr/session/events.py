@@ -60,7 +60,7 @@ class StepDone(SessionEvent):
     """Values of the model's metrics by name, without values that are not finite. Empty for steps that an orchestrator only
     knows from checkpoints, because it started later."""
     rows: int | None = None
-    """Number of examples in the step, if the model does not predict tokens and its throughput is thus counted in examples."""
+    """Number of examples in the step, if throughput is counted in examples: for chat data, and models that do not predict tokens."""
 
     def data(self) -> dict[str, Any]:
         """The fields as JSON data, without empty ``metrics`` and ``rows``."""

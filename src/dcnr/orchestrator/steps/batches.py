@@ -15,8 +15,10 @@ class Batches:
 
     def __init__(self, network: Network, record: Record, targets: Targets) -> None:
         self.network, self.record, self.targets = network, record, targets
-        self.rows_per_step = None if predicts_tokens(network) else record.recipe.batch_size
-        """Examples per step; ``None`` if the session's throughput is counted in tokens."""
+        self.rows_per_step = (
+            None if predicts_tokens(network) and not network.trims_padding else record.recipe.batch_size
+        )
+        """Examples per step; ``None`` if throughput is counted in tokens. Of chat examples, only the answers' tokens are known here."""
         self._valid_targets: tuple[m.CostTargets, ...] = ()
         """The valid targets of every step, if all examples have equally many."""
 
