@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,7 @@ from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.server import Server, serve
+from tests.proxy import Fault, Proxy
 from tests.transport.peers import DEADLINE_S, Peer
 
 SHA256_OF_X = Sha256(hashlib.sha256(b"x").hexdigest())
@@ -548,6 +550,19 @@ def _ref(rows: int, *columns: str, token: str = "right") -> RowsRef:
     return RowsRef(
         dataset=DatasetId("d"), split="train", context=4, rows=tuple(range(rows)), columns=columns, token=token
     )
+
+
+async def test_the_padding_of_rows_does_not_travel() -> None:
+    tokens = np.full((4, 1024), -100, np.int64)
+    tokens[:, :200] = np.random.default_rng(0).integers(50_000, size=(4, 200))
+    table = CountedTable(NumpyBackend())
+    # Each connection breaks after a fifth of the rows' size.
+    faults = repeat(Fault(down=tokens.nbytes // 5))
+    async with serving() as service, Proxy(int(service.address.rpartition(":")[2]), faults) as proxy:
+        service.data.columns = [ColumnData(name="tokens", shape=tokens.shape, dtype="int64", data=tokens.tobytes())]
+        async with DataClient(lambda _: f"127.0.0.1:{proxy.port}", table, limits=SHORT) as client:
+            [ref] = await client.rows(PeerId("p"), _ref(4, "tokens"))
+    assert np.array_equal(table.get(ref.handle), tokens)
 
 
 async def test_rows_become_tensors_in_the_order_of_the_columns() -> None:
