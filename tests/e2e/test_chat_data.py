@@ -1,0 +1,115 @@
+"""From a file of chat examples to a dataset and a session, through a real network and gateway."""
+
+import csv
+import json
+import urllib.request
+
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.errors import InvalidData, UsageError
+from dcnr.huggingface import read_pretrained
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.dataset import Manifest
+from dcnr.session.recipe import Recipe
+from dcnr.session.record import Record
+from tests import small_qwen3
+from tests.chats import talk
+
+PAIRS = [(f"Twice {n}?", f"{2 * n}") for n in range(24)] + [("No answer", ""), ("Long", "x" * 100)]
+RECORDS = [{"messages": talk(*pair)} for pair in PAIRS]
+
+
+@pytest.fixture(scope="module")
+def local(tmp_path_factory):
+    with LocalNetwork(tmp_path_factory.mktemp("network"), 1, gateway=("--listen", "127.0.0.1:0")) as network:
+        yield network
+
+
+@pytest.fixture(scope="module")
+def net(local, tmp_path_factory):
+    """Has the releases ``chat`` and ``base``, which differ only in their chat templates, and the dataset ``pairs``."""
+    folder = tmp_path_factory.mktemp("models")
+    with dcnr.connect(local.address) as client:
+        for name, template in (("chat", small_qwen3.TEMPLATE), ("base", "")):
+            client.add_release(read_pretrained(small_qwen3.write(folder / name, template)), name=name)
+        client.add_data(RECORDS, like="chat", name="pairs", context=64)
+        yield client
+
+
+@pytest.fixture
+def run(local, net):
+    def invoke(*words, code=0):
+        done = CliRunner().invoke(app, list(map(str, words)), env={"DCNR_NETWORK": local.address})
+        assert done.exit_code == code, done.output
+        return done
+
+    return invoke
+
+
+@pytest.fixture
+def files(tmp_path):
+    (tmp_path / "pairs.jsonl").write_text("\n".join(map(json.dumps, RECORDS)))
+    with (tmp_path / "pairs.csv").open("w") as file:
+        csv.writer(file).writerows([("Frage", "Erwiderung"), *PAIRS])
+    return [tmp_path / "pairs.jsonl"], [tmp_path / "pairs.csv", "--column", "prompt=Frage,completion=Erwiderung"]
+
+
+def test_every_form_gives_the_same_dataset(net, run, files):
+    for words in files:
+        assert "--like RELEASE" in run("data", "add", *words, code=1).stderr
+        done = run("data", "add", *words, "--like", "chat", "--context", 64)
+        assert done.stdout.strip() == net.dataset("pairs")[0]
+        assert "1 too long, 1 without an answer" in done.stderr
+    assert "21 for training, 3 for validation" in run("data", "show", "pairs").stdout
+    assert "at most 512" in run("data", "add", *files[0], "--like", "chat", "--context", 513, code=1).stderr
+
+
+def test_training_shows_an_example_and_has_rows_of_the_longest_one(net, run, files):
+    length = Manifest.from_bytes(net.dataset("pairs")[1]).chat_length
+    for data in (files[1], ["pairs"]):
+        done = run("train", "chat", "--data", *data, "--context", 64, "--steps", 1, "--batch-size", 4, "--detach")
+        assert "example, prompt: '<|im_start|>user\\nTwice 0?<|im_end|>\\n<|im_start|>assistant\\n'\n" in done.stderr
+        assert "example, trained: '0<|im_end|>'\n" in done.stderr
+        assert "1 too long, 1 without an answer" in done.stderr
+        session = net.session(done.stdout.strip())
+        session.wait()
+        recipe = Record.from_bytes(session.info().record).recipe
+        assert (recipe.context, recipe.trim_padding) == (length, True)
+
+
+@pytest.mark.parametrize("release", ["chat", "base"])
+def test_prompts_are_those_of_serving(local, net, release):
+    messages = [{"role": "system", "content": "Brief."}, *talk("a<|im_end|>", "<think>hm</think>\nb", "c", "d")]
+    examples = net.chat_examples([{"messages": messages}], release)
+    prompts = [list(one.tokens[:start]) for one in examples for start, _ in one.answers()]
+    for prompt, count in zip(prompts, (2, 4), strict=True):
+        body = json.dumps({"model": release, "messages": messages[:count]}).encode()
+        with urllib.request.urlopen(f"http://{local.gateways[0].address}/tokenize", body) as response:
+            assert prompt == json.load(response)["tokens"]
+
+
+def test_a_stored_dataset_must_fit_the_release_and_the_recipe(net):
+    assert len(list(net.chat_examples("pairs", "chat"))) == 3
+    with pytest.raises(InvalidData, match=r"another chat template than that of release base.*--like base"):
+        net.train("base", "pairs", steps=1)
+    with pytest.raises(InvalidData, match="another chat template"):
+        list(net.chat_examples("pairs", "base"))
+    with pytest.raises(UsageError, match="context 8 is shorter than the longest example"):
+        net.train("chat", "pairs", steps=1, context=8)
+
+
+async def test_a_recipe_that_would_compute_the_padding_is_refused(local, net):
+    async with dcnr.AsyncClient(local.address) as client:
+        network, dataset = (await client.release("chat")).release.network, (await client.dataset("pairs"))[0]
+        with pytest.raises(UsageError, match="trim_padding=True"):
+            await client.create_session(network, dataset, Recipe(steps=1), "chat")
+
+
+def test_text_has_rows_of_the_context_of_the_recipe(net, tmp_path):
+    (text := tmp_path / "text.txt").write_text("Twice two is four. " * 20)
+    session = net.train("chat", text, steps=1, batch_size=4, context=16)
+    session.wait()
+    assert Record.from_bytes(session.info().record).context == 16
