@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Annotated, Any
 
@@ -10,9 +9,20 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
-from dcnr.cli.options import ClassesOption, DataFromOption, JsonOption, NetworkOption, SkipOption
+from dcnr.cli.hub import with_hub
+from dcnr.cli.options import ClassesOption, DataFromOption, JsonOption, NetworkOption, SkipOption, YesOption
 from dcnr.cli.parsing import parse_columns, parse_names
-from dcnr.cli.show.output import command, number, print_fields, print_json, print_result, print_table, size, warn
+from dcnr.cli.show.output import (
+    command,
+    number,
+    print_fields,
+    print_json,
+    print_result,
+    print_table,
+    print_understood,
+    size,
+    warn,
+)
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
@@ -101,7 +111,8 @@ def add(
         str,
         typer.Option(
             metavar="SESSION|RELEASE",
-            help="Use the tokenizer, the chat template and the class indices of this session or release, to train it further.",
+            help="Use the tokenizer, the chat template and the class indices of this session or release, to train it further. "
+            "OWNER/NAME can be on the Hugging Face Hub.",
         ),
     ] = "",
     context: Annotated[
@@ -109,6 +120,7 @@ def add(
         typer.Option(min=1, help="Leave out examples with more tokens. Default: the length that the model declares."),
     ] = None,
     data_from: DataFromOption = "",
+    yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -140,19 +152,14 @@ def add(
         "context": context or 0,
     }
     check_reading(paths, ReadOptions(**choices))
-    with open_client(network, data_from) as net, progress_bar() as progress:
-        dataset = net.add_data(paths, **choices, like=like, on_progress=progress, on_understood=print_understood)
+    with open_client(network, data_from) as net:
+        like = like and with_hub(net, like, yes)
+        with progress_bar() as progress:
+            dataset = net.add_data(paths, **choices, like=like, on_progress=progress, on_understood=print_understood)
         replaced = Manifest.from_bytes(net.dataset(dataset)[1]).replaced
     if replaced:
         warn(f"replaced {replaced} invalid UTF-8 sequences by U+FFFD")
     print_result(json, {"dataset": dataset, "replaced": replaced}, dataset)
-
-
-def print_understood(fields: Mapping[str, str]) -> None:
-    """Prints a summary of a dataset or model on standard error, one field per line."""
-    width = max(map(len, fields), default=0)
-    for name, value in fields.items():
-        warn(f"{name.ljust(width)}  {value}")
 
 
 def _dtypes(text: str) -> dict[str, str]:

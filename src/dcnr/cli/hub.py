@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.data import print_understood
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.plan import as_candidate, placement_problem, unfit_reason
 from dcnr.cli.release import release_facts, warn_of_old_import
-from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, size, warn
+from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable, UnknownName, UsageError

@@ -147,6 +147,13 @@ def print_fields(fields: Mapping[str, object]) -> None:
         say(f"{name.ljust(width)}  {printable(str(value))}")
 
 
+def print_understood(fields: Mapping[str, str]) -> None:
+    """Prints a summary of a dataset or model on standard error, one field per line."""
+    width = max(map(len, fields), default=0)
+    for name, value in fields.items():
+        warn(f"{name.ljust(width)}  {value}")
+
+
 def _with_option(error: DCNRError) -> str:
     """Returns an error's message with the command-line option in place of the argument of the Python API."""
     argument = error.argument if isinstance(error, UsageError) else ""
