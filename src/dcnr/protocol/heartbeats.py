@@ -49,6 +49,8 @@ class ServingState(Message):
     slots: int = 0
     """Maximum number of concurrent requests (vLLM's ``max_num_seqs``)."""
     reserved_bytes: int = 0
+    context: int = 0
+    """Longest sequence for which the replica has memory, in tokens; 0 = the model's declared input length."""
     name: str = ""
     """Display name of the model."""
 

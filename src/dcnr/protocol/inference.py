@@ -134,11 +134,14 @@ class FollowReplicas(Message):
     """Subscribes to a model's replicas: a stream of :class:`Replicas`, current state first. PNodes keep it loaded for subscribers."""
 
     target: str
-    """Name of the weights to serve: a release, ``current``, a session or a model."""
+    """Name of the weights to serve: a release, ``current``, a session, ``SESSION@STEP`` or a model."""
     precision: str = ""
     """Precision of the weights: ``fp16`` or ``float32``; '' = fp16."""
     avoid: tuple[PeerId, ...] = ()
     """PNodes that have not answered this client, although the orchestrator may reach them."""
+    replicas: int = 0
+    """For a batch job such as an evaluation: the number of PNodes that are to load the model at once, as far as they have memory. They
+    unload it as soon as the job has ended. 0 = the number of replicas follows the load."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,6 +166,8 @@ class Replica(Message):
     """Whether the PNode is untrusted. It then signs its completions, and clients report them (:class:`ReportAnswer`)."""
     features: tuple[str, ...] = ()
     """Entries of :data:`dcnr.session.recipe.FEATURES` that all PNodes of the replica support."""
+    context: int = 0
+    """Longest sequence that the replica serves, in tokens; 0 = :attr:`Replicas.context`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +184,7 @@ class Replicas(Message):
     tokenizer: str
     """The sha256 of the tokenizer's file; '' = there is none."""
     context: int
-    """Context length in tokens."""
+    """The model's declared input length in tokens, which older clients take for the context length: see :attr:`Replica.context`."""
     definition: bytes
     """Canonical JSON of the model. Empty, as is ``description``, if the weights are those of the previous message."""
     description: bytes
@@ -226,6 +231,8 @@ class ServeModel(Message):
     """All pipeline stages in order, if the model is split. Requests go to the first. Each PNode gets only the states of its stage."""
     positions: int = 0
     """KV cache capacity of each stage in tokens; 0 = as many as fit in memory."""
+    context: int = 0
+    """Longest sequence to serve, as far as memory allows; 0 = the model's declared input length, which is all that older PNodes serve."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

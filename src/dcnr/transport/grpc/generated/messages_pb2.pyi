@@ -368,7 +368,7 @@ class Progress(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., tasks_done: _Optional[int] = ..., task_age_s: _Optional[float] = ..., task_usual_s: _Optional[float] = ..., owner: _Optional[str] = ..., reserved_bytes: _Optional[int] = ...) -> None: ...
 
 class ServingState(_message.Message):
-    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name")
+    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -380,6 +380,7 @@ class ServingState(_message.Message):
     SLOTS_FIELD_NUMBER: _ClassVar[int]
     RESERVED_BYTES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
     serving: str
     state: str
     progress: float
@@ -391,7 +392,8 @@ class ServingState(_message.Message):
     slots: int
     reserved_bytes: int
     name: str
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    context: int
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ...) -> None: ...
 
 class LineSpeed(_message.Message):
     __slots__ = ("peer", "round_trip_s", "bytes_per_s", "saturated")
@@ -632,7 +634,7 @@ class ModelPart(_message.Message):
     def __init__(self, host: _Optional[_Union[Neighbour, _Mapping]] = ..., vnodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServeModel(_message.Message):
-    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions")
+    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DEFINITION_FIELD_NUMBER: _ClassVar[int]
@@ -645,6 +647,7 @@ class ServeModel(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     definition: bytes
@@ -657,7 +660,8 @@ class ServeModel(_message.Message):
     name: str
     parts: _containers.RepeatedCompositeFieldContainer[ModelPart]
     positions: int
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ...) -> None: ...
+    context: int
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
@@ -1824,17 +1828,19 @@ class AnswerAudited(_message.Message):
     def __init__(self, answer: _Optional[str] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class FollowReplicas(_message.Message):
-    __slots__ = ("target", "precision", "avoid")
+    __slots__ = ("target", "precision", "avoid", "replicas")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PRECISION_FIELD_NUMBER: _ClassVar[int]
     AVOID_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
     target: str
     precision: str
     avoid: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ...) -> None: ...
+    replicas: int
+    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -1848,6 +1854,7 @@ class Replica(_message.Message):
     LATENCY_S_FIELD_NUMBER: _ClassVar[int]
     AUDITED_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -1861,7 +1868,8 @@ class Replica(_message.Message):
     latency_s: float
     audited: bool
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    context: int
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted")
