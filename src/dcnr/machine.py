@@ -477,6 +477,8 @@ class Serve(Effect):
     """Size of the KV cache."""
     part: int = 0
     """Index of this PNode's pipeline stage, if the model is split over several PNodes."""
+    context: int = 0
+    """Longest sequence that is accepted, in tokens; 0 = as the model and the KV cache allow."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -323,11 +323,51 @@ async def test_the_reason_is_told_when_nobody_can_answer() -> None:
         assert not await answers.fits(41)
 
 
+async def test_max_tokens_is_reduced_to_the_longest_context_and_goes_to_a_replica_that_has_it() -> None:
+    network = Network(replica("old"), replica("long", context=70, tokens_per_s=1.0))
+    async with network.client() as client, client.answers("it") as answers:
+        assert (await answers.model()).context == 70
+        await ask(answers, 37)
+        pieces = await ask(answers, 4096)
+    assert (len(tokens(pieces)), pieces[-1].finish) == (67, "length")
+    assert [(name, question.max_tokens) for name, question in network.questions] == [("old", 37), ("long", 67)]
+
+
+@pytest.mark.parametrize(("lost_after", "count"), [(5, 17), (30, 30)])
+async def test_failover_to_a_shorter_context_ends_with_length(lost_after: int, count: int) -> None:
+    short = replica("short", context=20)
+    network = Network(replica("long", context=70), short)
+    async with network.client() as client, client.answers("it") as answers:
+        whole, pieces = tokens(await ask(answers, 60)), list[TokenChunk]()
+        network.breaks["long"] = [(lost_after, Unreachable("it was killed"))]
+        async for piece in answers.stream(PROMPT, max_tokens=60, seed=3):
+            pieces.append(piece)
+            if len(pieces) == lost_after:
+                network.tell(short)
+    assert tokens(pieces) == whole[:count]
+    assert [piece.finish for piece in pieces if piece.finish] == [pieces[-1].finish] == ["length"]
+
+
+async def test_a_response_that_fills_one_context_goes_on_where_it_is_longer() -> None:
+    short = replica("short", context=20, audited=True)
+    network = Network(short, replica("long", context=70, state="loading"))
+    network.answers[m.ReportAnswer] = m.AnswerReported()
+    async with network.client() as client, client.answers("it") as answers:
+        pieces = []
+        async for piece in answers.stream(PROMPT, max_tokens=60, seed=3):
+            pieces.append(piece)
+            if len(pieces) == 17:
+                network.tell(short, replica("long", context=70))
+        assert [name for name, _ in network.questions] == ["short", "long"]
+        assert tokens(pieces) == tokens(await ask(answers, 60))
+    assert [piece.finish for piece in pieces] == [""] * 59 + ["length"]
+
+
 async def test_what_cannot_be_answered_is_refused_at_once() -> None:
     network = Network(replica("a"))
     async with network.client() as client, client.answers("it") as answers:
         with pytest.raises(UsageError, match="This model's maximum context length is 40 tokens"):
-            await ask(answers, 38)
+            await anext(answers.stream((1,) * 40))
         with pytest.raises(UsageError, match="no tokens"):
             await anext(answers.stream(()))
         network.breaks["a"] = [(0, UsageError("top_k must be at least 0"))]

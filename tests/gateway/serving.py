@@ -125,7 +125,7 @@ class Network:
     answers: Model
 
     async def models(self) -> Sequence[Listed]:
-        return [Listed(name=name, created_unix_s=1.5) for name in ("current", "owner/small")]
+        return [Listed(name=name, created_unix_s=1.5, context=200) for name in ("current", "owner/small")]
 
     async def model(self, name: str) -> Model:
         if name not in ("current", "owner/small"):

@@ -169,15 +169,29 @@ async def test_what_cannot_work_is_refused_with_the_name_of_the_field(field, val
     assert model.asked == []
 
 
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        (PATH, {"messages": HELLO, "max_tokens": 4096}),
+        (PATH, {"messages": HELLO, "max_completion_tokens": 4096, "min_tokens": 100}),
+        ("/v1/completions", {"prompt": "123456789", "max_tokens": 4096}),
+        ("/v1/completions", {"prompt": "123456789"}),
+    ],
+)
+async def test_max_tokens_beyond_the_context_is_reduced_to_it(path, body):
+    async with asked(Model(says="x" * 30, context=20)) as session:
+        status, found = await post(session, path, **body)
+    assert (status, found["choices"][0]["finish_reason"], found["usage"]["total_tokens"]) == (200, "length", 20)
+
+
 async def test_a_text_that_is_too_long_is_refused_in_the_words_that_programs_recognise():
-    async with asked(Model(context=20)) as session:
+    async with asked(Model(context=9)) as session:
         status, found = await post(session, PATH, messages=HELLO, max_tokens=12)
         assert status == 400
         assert found["error"]["message"].startswith(
-            "This model's maximum context length is 20 tokens. However, you requested 21 tokens (9 in the prompt, 12 for the completion)"
+            "This model's maximum context length is 9 tokens. However, you requested 9 tokens in the prompt"
         )
         assert found["error"]["code"] == "context_length_exceeded"
-        assert (await post(session, PATH, messages=HELLO, max_tokens=11))[0] == 200
         long = [{"role": "user", "content": "x" * 30}]
         assert (await post(session, PATH, messages=long))[1]["error"]["code"] == "context_length_exceeded"
 

@@ -33,7 +33,14 @@ async def test_models_are_listed_and_found():
     async with asked(Model()) as session:
         async with session.get("/v1/models") as response:
             found = await response.json()
-        entry = {"id": "owner/small", "object": "model", "created": 1, "owned_by": "dcnr"}
+        entry = {
+            "id": "owner/small",
+            "object": "model",
+            "created": 1,
+            "owned_by": "dcnr",
+            "max_model_len": 200,
+            "context_length": 200,
+        }
         assert (found["object"], found["data"][1]) == ("list", entry)
         async with session.get("/v1/models/owner/small") as response:
             assert await response.json() == entry

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 DEFAULT = "Qwen/Qwen3-0.6B"
 """Default chat model: Apache 2.0, not gated, more than 100 languages, and small enough for a CPU with 8 GB of memory."""
 CONTEXT = 2048
-"""Context length of a model that is downloaded for a chat. With it the default model needs 2.7 GB of memory; 4096 take 1 GB more."""
+"""Declared input length, and so least context, of a model that is downloaded for a chat. With it the default model needs 2.7 GB."""
 MEMORY_SHARE = 0.75
 """Share of the available memory that is offered by a network started only for a chat."""
 

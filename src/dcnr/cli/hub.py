@@ -20,7 +20,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
 CONTEXT = 1024
-"""Maximum context length of a model that is downloaded for ``train`` or ``generate``."""
+"""Maximum default row length of a model that is downloaded for ``train`` or ``generate``."""
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -45,7 +45,11 @@ def import_hf(
         str, typer.Option(help="Name of the release. Default: the name on the hub, or of the folder.")
     ] = "",
     context: Annotated[
-        int | None, typer.Option(min=1, help="Context length in tokens. Default: the model's own, but at most 1024.")
+        int | None,
+        typer.Option(
+            min=1,
+            help="Default row length of training sessions, in tokens; it does not limit serving. Default: the model's positions, but at most 1024.",
+        ),
     ] = None,
     revision: Annotated[str, typer.Option(help="A branch, tag or commit on the hub. Default: the newest.")] = "",
     base: Annotated[

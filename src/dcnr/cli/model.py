@@ -19,6 +19,7 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
+    from dcnr.model.network import Network
     from dcnr.model.node_type import Key, NodeType
 
 app = typer.Typer(
@@ -123,16 +124,18 @@ def show(
     """Show a model's VNodes, or a release's license and origin."""
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import canonical_json
+    from dcnr.model.positions import positions
 
     with open_client(network) as net:
         try:
             model_id, definition = net.network(name)
         except UnknownName:
             release_info = net.release(name)
+            analysed = analyse(net.network(release_info.release.network)[1])
             if json:
-                print_json(release.release_facts(release_info))
+                print_json(release.release_facts(release_info) | {"positions": positions(analysed)})
             else:
-                release.print_release(release_info)
+                release.print_release(release_info, _lengths(analysed))
             release.warn_of_old_import(net, release_info.release)
             return
     if json:
@@ -147,6 +150,7 @@ def show(
             "vnodes": len(definition.nodes),
             "kernel groups": len(analysed.groups),
             "parameter bytes": f"{parameters:,}",
+            **_lengths(analysed),
         }
     )
     print_table(
@@ -162,6 +166,15 @@ def show(
             for node in definition.nodes
         ),
     )
+
+
+def _lengths(model: Network) -> dict[str, str]:
+    """The field of ``dcnr model show`` with a language model's positions and default row length; none for other models."""
+    from dcnr.model.inference_memory import declared_length
+    from dcnr.model.positions import positions
+
+    most = positions(model)
+    return {"positions": f"{most:,}; sessions train on {declared_length(model):,} by default"} if most else {}
 
 
 @app.command("analyze")

@@ -103,7 +103,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
             warn(f"release {release.name}: {advice}")
 
 
-def print_release(info: ReleaseInfo) -> None:
+def print_release(info: ReleaseInfo, lengths: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
     from dcnr.session.release import TOKENIZER_CONFIG
 
@@ -121,6 +121,7 @@ def print_release(info: ReleaseInfo) -> None:
         "data": release.origin.get("data", ""),
         "added": moment(info.added_unix_s),
         "standing": _standing(info),
+        **(lengths or {}),
         "tokenizer": "" if release.tokenizer is None else f"{release.tokenizer.vocab:,} tokens",
         "chat template": "yes" if release.chat_template else "",
         "special tokens": ", ".join(f"{name} {token}" for name, token in named.items() if isinstance(token, str)),

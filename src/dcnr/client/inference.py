@@ -15,12 +15,13 @@ from dataclasses import dataclass, field, replace
 from typing import Self
 
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
-from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable, UsageError
+from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
+from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
-from dcnr.session.recipe import MIN_TOKENS
+from dcnr.session.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
 _SEEDS = 2**31
@@ -28,15 +29,12 @@ _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 
 
-async def choose_generator(answers: Answers, *, tokens: int | None = None, training: bool = False) -> Model | None:
+async def choose_generator(answers: Answers, *, tokens: int | None = None) -> Model | None:
     """Decides how to generate text. Returns the served model to use KV-cached replicas, or ``None`` to use :func:`uncached_tokens`.
 
-    Replicas are used for every model that supports a KV cache. A single request, which gives its total length as ``tokens``, also does
-    without them if it exceeds the context or no PNode can host a replica. So does one to a session that is ``training``: its weights are on
-    its PNodes already, and the next request will be for newer ones.
+    Replicas are used for every model that supports a KV cache. A single request, which gives the least context that it needs as ``tokens``,
+    also does without them if that is more than they have, or if no PNode can host a replica.
     """
-    if training:
-        return None
     try:
         model = await answers.model()
     except (NotInThisVersion, Refused):
@@ -68,10 +66,11 @@ class _Backoff:
 class Answers:
     """Streams completions from the replicas of one model. Use it as an asynchronous context manager; while idle, it costs nothing."""
 
-    def __init__(self, client: InferenceRequests, target: str, precision: str = "") -> None:
-        """``target``: a release, ``current``, a session or a model. ``precision``: of the weights, ``fp16`` or ``float32``."""
-        self._client, self._target = client, target
-        self._replicas = ReplicaTracker(client, target, precision)
+    def __init__(self, client: InferenceRequests, target: str, precision: str = "", replicas: int = 0) -> None:
+        """``target``: a release, ``current``, a session, ``SESSION@STEP`` or a model. ``precision``: of the weights, ``fp16`` or
+        ``float32``. ``replicas``: for a batch job, the number of PNodes to spread the requests over; they unload the model afterwards."""
+        self._client, self._target, self._batch_job = client, target, replicas > 0
+        self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
         """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
         self._open_requests: dict[str, int] = {}
@@ -109,6 +108,11 @@ class Answers:
         """Why no PNode hosts a replica of the model, as known after :meth:`model`; '' = one is ready or loading."""
         return self._replicas.reason
 
+    @property
+    def replicas(self) -> ReplicaTracker:
+        """The subscription to the model's replicas."""
+        return self._replicas
+
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None
@@ -125,7 +129,7 @@ class Answers:
         prompt_logprobs: bool = False,
         min_tokens: int = 0,
     ) -> AsyncGenerator[TokenChunk]:
-        """Streams a completion of up to ``max_tokens`` tokens. Closing the generator aborts the request.
+        """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
         ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
@@ -135,7 +139,8 @@ class Answers:
         """
         with self._replicas.used():
             model = await self._replicas.model()
-            _check(prompt, max_tokens, model)
+            allowed = fitting_tokens(prompt, max_tokens, model.context + only_scores(max_tokens, prompt_logprobs))
+            max_tokens, min_tokens = allowed, min_tokens if min_tokens > max_tokens else min(min_tokens, allowed)
             sampling = sampling or m.Sampling()
             if not sampling.top_p:  # A top_p of 0 keeps one token. Older PNodes refuse 0.
                 sampling = replace(sampling, temperature=0.0, top_p=1.0)
@@ -171,8 +176,12 @@ class Answers:
                         self._failover.release()
 
     async def _stream_from_replica(self, completion: _Completion) -> AsyncGenerator[TokenChunk]:
-        """Streams the completion from the best replica, until it is finished or that replica fails."""
+        """Streams the completion from the best replica, until it is finished, or that replica fails or has no room for more."""
         replica = await self._choose_replica(completion)
+        if replica is None:
+            completion.finish = LENGTH
+            yield replace(completion.origin, finish=LENGTH)
+            return
         limits, loop = self._client.limits, asyncio.get_running_loop()
         asked_at = loop.time()
         self._open_requests[replica.token] = self._open_requests.get(replica.token, 0) + 1
@@ -196,6 +205,14 @@ class Answers:
                             completion.finish = ""
                             yield replace(new, finish="")
                             raise
+                    if (
+                        chunk.finish == LENGTH
+                        and len(completion.given) == request.max_tokens
+                        and not completion.ended()
+                    ):
+                        completion.finish = ""  # This replica's context is full, and another one may have a longer one.
+                        yield replace(new, finish="")
+                        return
                     yield new
         except TimeoutError:
             self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
@@ -211,7 +228,7 @@ class Answers:
         tokens = tuple(completion.given[request.given :])
         signed = last.receipt[0] if last.receipt else None
         try:
-            if signed is None or not completion.ended():
+            if signed is None or not (completion.ended() or len(completion.given) == request.max_tokens):
                 raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its response, or not finished it")
             receipt = ResponseReceipt.from_bytes(signed.body)
             if receipt != ResponseReceipt.of(request, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
@@ -233,16 +250,25 @@ class Answers:
 
     # --- choosing a replica ---------------------------------------------------------------------------------
 
-    async def _choose_replica(self, completion: _Completion) -> m.Replica:
-        """Waits for a ready replica, and returns the best one. Raises :class:`Unavailable` with the reason if that takes too long."""
-        loop = asyncio.get_running_loop()
+    async def _choose_replica(self, completion: _Completion) -> m.Replica | None:
+        """Waits for a ready replica with room, and returns the best one; ``None`` = the completion has filled the context of all. Raises
+        :class:`Unavailable` with the reason if that takes too long, and :class:`UsageError` if none has room for the prompt."""
+        loop, request = asyncio.get_running_loop(), completion.request
+        whole = len(request.prompt) + request.max_tokens
+        least = min(whole, len(request.prompt) + len(completion.given) + 1)
         while True:
             if (await self._replicas.model()).tokenizer != completion.tokenizer:
                 raise Unavailable(
                     f"{self._target!r} has become a model for which these tokens mean another text: ask again"
                 )
             now = loop.time()
-            ready = [replica for replica in self._replicas.ready if replica.peer not in self._unsigned]
+            if 0 < max(map(completion.room, (*self._replicas.ready, *self._replicas.loading)), default=0) < least:
+                if not completion.given:
+                    raise too_long(len(request.prompt), self._replicas.context)
+                return None
+            ready = [
+                one for one in self._replicas.ready if one.peer not in self._unsigned and completion.room(one) >= least
+            ]
             if ready and completion.request.min_tokens:
                 ready = [replica for replica in ready if MIN_TOKENS in replica.features]
                 if not ready:
@@ -254,7 +280,11 @@ class Answers:
             if available:
                 return min(
                     available,
-                    key=lambda replica: (replica.serving_class != completion.serving_class, self._cost(replica)),
+                    key=lambda one: (
+                        one.serving_class != completion.serving_class,
+                        completion.room(one) < whole,
+                        self._cost(one),
+                    ),
                 )
             if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
                 raise completion.lost
@@ -269,7 +299,10 @@ class Answers:
         return 0.0 if failure is None else failure.until
 
     def _cost(self, replica: m.Replica) -> tuple[bool, bool, float]:
-        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then by expected latency."""
+        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then by expected latency. A batch
+        job keeps all replicas equally busy, so that the faster ones get more requests."""
+        if self._batch_job:
+            return False, False, self._open_requests.get(replica.token, 0)
         others = max(replica.open + replica.waiting, self._open_requests.get(replica.token, 0))
         return replica.waiting > 0, replica.audited, replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
 
@@ -296,18 +329,6 @@ def _identity(replica: m.Replica) -> tuple[PeerId, str]:
     return replica.peer, replica.serving
 
 
-def _check(prompt: Sequence[int], max_tokens: int, model: Model) -> None:
-    """Raises :class:`UsageError` for an empty prompt or one that exceeds the context. Programs recognize the first sentence."""
-    if not prompt:
-        raise UsageError("the prompt has no tokens", argument="prompt")
-    if len(prompt) + max_tokens > model.context:
-        raise UsageError(
-            f"This model's maximum context length is {model.context} tokens. However, you requested {len(prompt) + max_tokens} tokens "
-            f"({len(prompt)} in the prompt, {max_tokens} for the completion)",
-            argument="max_tokens",
-        )
-
-
 @dataclass(slots=True, kw_only=True)
 class _Completion:
     """The state of one request and its completion so far, which survives a failover."""
@@ -332,13 +353,23 @@ class _Completion:
     _scored_by_replica: int = 0
     """Number of prompt logprobs that the current replica has sent, duplicates included."""
 
+    def room(self, replica: m.Replica) -> int:
+        """The most tokens that this request's prompt and completion may have on a replica."""
+        scores = only_scores(self.request.max_tokens, self.request.prompt_logprobs)
+        return replica.context + (scores and LONG_CONTEXT in replica.features)
+
     def ask(self, replica: m.Replica) -> m.Ask:
         """Switches to a replica, and returns the request for it, whose prompt includes the tokens so far."""
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
         fingerprint = f"{replica.serving[:12]}-{replica.serving_class[:12]}"
         self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
+        max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
         return replace(
             self.request,
+            max_tokens=max_tokens,
+            min_tokens=self.request.min_tokens
+            if max_tokens == self.request.max_tokens
+            else min(self.request.min_tokens, max_tokens),
             serving=replica.serving,
             token=replica.token,
             prompt=(*self.request.prompt, *self.given),

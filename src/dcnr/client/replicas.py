@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -14,8 +14,13 @@ from dcnr.client.ports import DataCalls
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import NetworkId, PeerId
+from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, from_canonical_json
+from dcnr.model.inference_memory import declared_length, max_context, memory
+from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.network import Network
 from dcnr.protocol import messages as m
+from dcnr.session.recipe import LONG_CONTEXT
 from dcnr.session.release import Release
 
 
@@ -41,7 +46,8 @@ class Model:
     network: NetworkId
     definition: Definition
     context: int
-    """Maximum length of prompt and completion together, in tokens."""
+    """Maximum length of prompt and completion together, in tokens: that of the replica with the longest context, which depends on its
+    memory. Without a replica, it is the most that the model allows."""
     tokenizer: str
     """The sha256 of the tokenizer's file, for :meth:`~dcnr.client.requests.Requests.tokenizer_of`; '' = there is none."""
     release: Release | None
@@ -51,10 +57,26 @@ class Model:
     step: int
 
 
+def expected_context(network: Network, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
+    """The context length with which the trusted PNode with most free memory would serve a model; if none can, the least of a replica."""
+    if why_no_kv_cache(network):
+        return declared_length(network)
+    needs = memory(network, precision, limits)
+    lengths = [
+        min(needs.context(free), needs.longest if LONG_CONTEXT in node.capabilities.features else needs.declared)
+        for node in nodes
+        if node.colour == "green" and not (node.leaving or node.untrusted or node.quarantine)
+        if (free := node.memory_free_bytes) >= needs.fixed + needs.least
+    ]
+    return max(lengths, default=min(needs.declared, limits.serving_positions_least))
+
+
 class ReplicaTracker:
     """Subscribes to the replicas of one model while the client uses them."""
 
-    def __init__(self, client: InferenceRequests, target: str, precision: str) -> None:
+    def __init__(self, client: InferenceRequests, target: str, precision: str, replicas: int = 0) -> None:
+        self.loading: tuple[m.Replica, ...] = ()
+        """The model's replicas that will accept requests when they have loaded the weights."""
         self.ready: tuple[m.Replica, ...] = ()
         """The model's replicas that accept inference requests now, according to the orchestrator's newest update."""
         self.distrusted: frozenset[PeerId] = frozenset()
@@ -64,7 +86,7 @@ class ReplicaTracker:
         self.moved_at = 0.0
         """Event loop time of the orchestrator's last update on the replicas. Each restarts the timeout of requests that wait for one."""
         self._client = client
-        self._request = m.FollowReplicas(target=target, precision=precision)
+        self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas)
         self._model: Model | None = None
         self._error: DCNRError | None = None
         self._changed = asyncio.Event()
@@ -96,6 +118,11 @@ class ReplicaTracker:
         if task is not None:
             await asyncio.wait({task})
 
+    @property
+    def context(self) -> int:
+        """The longest context of the ready and loading replicas, in tokens; 0 = none is known."""
+        return max((replica.context for replica in (*self.ready, *self.loading)), default=0)
+
     async def model(self) -> Model:
         """Waits for the served model version. Raises the orchestrator's refusal, or :class:`Unavailable` after ``client_patience_s``."""
         end = asyncio.get_running_loop().time() + self._client.limits.client_patience_s
@@ -116,6 +143,8 @@ class ReplicaTracker:
 
     def avoid(self, peer: PeerId) -> None:
         """Reports a PNode that does not respond to this client, so that the orchestrator adds another replica. The report expires."""
+        if self._request.replicas:
+            return  # A batch job has all replicas that it can get, and would lose them by subscribing anew.
         self._request = replace(self._request, avoid=tuple(dict.fromkeys((*self._request.avoid, peer))))
         if self._task is not None:
             self._task.cancel()
@@ -130,7 +159,7 @@ class ReplicaTracker:
         if self._task is not None:
             self._task.cancel()
         self._task = self._model = None
-        self.ready, self._request = (), replace(self._request, avoid=())
+        self.ready, self.loading, self._request = (), (), replace(self._request, avoid=())
 
     async def _follow(self) -> None:
         limits = self._client.limits
@@ -163,7 +192,11 @@ class ReplicaTracker:
                 session=update.session,
                 step=update.step,
             )
-        self.ready = tuple(replica for replica in update.replicas if replica.state == "ready")
+        replicas = [replace(replica, context=replica.context or update.context) for replica in update.replicas]
+        self.ready = tuple(replica for replica in replicas if replica.state == "ready")
+        self.loading = tuple(replica for replica in replicas if replica.state == "loading")
+        if self._model is not None:
+            self._model = replace(self._model, context=self.context or max_context(analyse(self._model.definition)))
         self.reason = update.reason
         self.distrusted = frozenset(update.distrusted)
         self.moved_at = asyncio.get_running_loop().time()

@@ -16,6 +16,7 @@ from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
 from dcnr.inference.detokenizer import Detokenizer, begins_text
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.special_tokens import end_tokens
+from dcnr.inference.validation import fitting_tokens
 from dcnr.membership.invite import Invite
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
@@ -247,7 +248,8 @@ class Requests:
     ) -> AsyncIterator[str]:
         """Streams the completion of ``prompt``, without the prompt, from a session's newest checkpoint or from a release.
 
-        The prompt is tokenized as by ``transformers``, with the BOS token. The completion ends after ``max_tokens``, or at an end token.
+        The prompt is tokenized as by ``transformers``, with the BOS token. The completion ends after ``max_tokens``, at an end token, or
+        when the context is full; but a session that began without a release goes on with a sliding window.
         ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name.
         """
         info = await self.trained(target)
@@ -283,8 +285,7 @@ class Requests:
         )
         ends = end_tokens(generation, tokenizer.added, tokenizer.separator)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
-        training = not isinstance(info, ReleaseInfo) and info.state not in ENDED_STATES
-        async with aclosing(self._tokens(request, own_sampling(generation), ends, training)) as generated:
+        async with aclosing(self._tokens(request, own_sampling(generation), ends, info, release)) as generated:
             async for token in generated:
                 if token in ends:
                     break
@@ -294,11 +295,20 @@ class Requests:
             yield rest
 
     async def _tokens(
-        self, request: m.Generate, defaults: m.Sampling, ends: Sequence[int], training: bool
+        self,
+        request: m.Generate,
+        defaults: m.Sampling,
+        ends: Sequence[int],
+        info: m.SessionInfo | ReleaseInfo,
+        release: Release | None,
     ) -> AsyncGenerator[int]:
         """Streams token ids from the generator that :func:`choose_generator` picks. The uncached one ignores the sampling ``defaults``."""
+        whole, slides = len(request.prompt) + request.max_tokens, release is None
+        uncached = whole if slides else await self.uncached_context(info)
+        # The weights of a session that is training are on its PNodes already, and the next request will be for newer ones.
+        in_place = not isinstance(info, ReleaseInfo) and info.state not in ENDED_STATES and whole <= uncached
         async with self.answers(request.target) as answers:
-            if await choose_generator(answers, tokens=len(request.prompt) + request.max_tokens, training=training):
+            if not in_place and await choose_generator(answers, tokens=whole if slides else 1):
                 pieces = answers.stream(
                     request.prompt,
                     max_tokens=request.max_tokens,
@@ -311,9 +321,16 @@ class Requests:
                         for token in piece.tokens:
                             yield token
                 return
+        if not slides:
+            request = replace(request, max_tokens=fitting_tokens(request.prompt, request.max_tokens, uncached))
         async with aclosing(uncached_tokens(self, request)) as tokens:
             async for token in tokens:
                 yield token
+
+    async def uncached_context(self, info: m.SessionInfo | ReleaseInfo) -> int:
+        """The context length of generation without a KV cache, in tokens: the model's declared input length."""
+        _, definition = await self.network(info.release.network if isinstance(info, ReleaseInfo) else info.network)
+        return next((entry.shape[0] for entry in definition.inputs if len(entry.shape) == 1), 0)
 
     def answers(self, target: str, precision: str = "") -> Answers:
         """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.

@@ -19,6 +19,7 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
+from dcnr.inference.validation import TOO_LONG
 
 _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (UnknownName, 404, "invalid_request_error", "model_not_found"),
@@ -32,8 +33,6 @@ _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (DCNRError, 500, "server_error", None),
 )
 """HTTP status, ``type`` and ``code`` by error class. The first match applies."""
-TOO_LONG = "This model's maximum context length is"
-"""Start of the message by which programs recognize that the context length is exceeded."""
 _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
 

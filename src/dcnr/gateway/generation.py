@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, UsageError
-from dcnr.gateway.errors import TOO_LONG, described
+from dcnr.gateway.errors import described
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
@@ -24,6 +24,7 @@ from dcnr.gateway.responses import CompletionParams, TextChunk, complete, interl
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.inference.validation import fitting_tokens
 from dcnr.protocol.inference import RANGES, Sampling
 from dcnr.session.release import CURRENT
 
@@ -88,7 +89,7 @@ def read_generation(
 ) -> GenerationRequest:
     """Parses the fields that chat and completion requests share. Raises :class:`UsageError`.
 
-    ``max_tokens``: the default; ``None`` = as many as fit. ``chat``: the only prompt, if the request is a conversation.
+    ``max_tokens``: the default; ``None`` = that of chats. ``chat``: the only prompt, if the request is a conversation.
     """
     count = fields.integer("n", 1, 1, limits.http_answers)
     if fields.integer("best_of", count, 1, limits.http_answers) != count:
@@ -100,10 +101,12 @@ def read_generation(
     sampling, seed = _read_sampling(fields, model.generation)
     stops = (*_read_stop(fields, limits), *(chat.stop if chat else ()))
     stop_tokens = _read_stop_tokens(fields, limits, model)
+    length = _read_length(fields, limits.default_max_tokens if max_tokens is None else max_tokens, limits)
+    min_tokens = fields.integer("min_tokens", 0, 0, length)
     completions = [
         CompletionParams(
             prompt=prompt,
-            max_tokens=(length := _read_length(fields, limits, model, prompt, max_tokens)),
+            max_tokens=(fitting := fitting_tokens(prompt, length, model.context, "messages" if chat else "prompt")),
             sampling=sampling,
             # The completions of a prompt differ, but the first does not depend on ``n``.
             seed=None if seed is None else (seed + number) & _SEED_MOST,
@@ -111,7 +114,7 @@ def read_generation(
             logprobs=logprobs,
             prompt_logprobs=prompt_logprobs,
             begins=not chat.continued if chat else begins_text(model.tokenizer, prompt),
-            min_tokens=fields.integer("min_tokens", 0, 0, length),
+            min_tokens=min(min_tokens, fitting),
             include_stop=fields.flag("include_stop_str_in_output"),
             skip_special=fields.flag("skip_special_tokens", True),
             ignore_eos=fields.flag("ignore_eos"),
@@ -131,20 +134,9 @@ def read_generation(
     )
 
 
-def _read_length(fields: Fields, limits: Limits, model: TextModel, prompt: Sequence[int], default: int | None) -> int:
+def _read_length(fields: Fields, default: int, limits: Limits) -> int:
     name = "max_completion_tokens" if fields.get("max_completion_tokens") is not None else "max_tokens"
-    room = model.context - len(prompt)
-    if fields.get(name) is None and default is None:
-        length = max(1, min(limits.default_max_tokens, room))
-    else:
-        length = fields.integer(name, default or 0, 0, limits.integer_most)
-    if length > room:
-        raise UsageError(
-            f"{TOO_LONG} {model.context} tokens. However, you requested {len(prompt) + length} tokens ({len(prompt)} in the prompt, "
-            f"{length} for the completion). Shorten the prompt or the completion",
-            argument=name,
-        )
-    return length
+    return fields.integer(name, default, 0, limits.integer_most)
 
 
 def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampling, int | None]:

@@ -22,12 +22,15 @@ async def _retrieve(request: Request) -> Response:
     network = gateway_of(request).network
     known = {model.name: model for model in await network.models()}
     if name not in known:
-        await network.model(name)  # It may be the prefix of an id.
-    return JSONResponse(_entry(known.get(name, Listed(name=name, created_unix_s=0.0))))
+        model = await network.model(name)  # It may be the prefix of an id.
+        known[name] = Listed(name=name, created_unix_s=0.0, context=model.context)
+    return JSONResponse(_entry(known[name]))
 
 
 def _entry(model: Listed) -> dict[str, Any]:
-    return {"id": model.name, "object": "model", "created": int(model.created_unix_s), "owned_by": "dcnr"}
+    entry = {"id": model.name, "object": "model", "created": int(model.created_unix_s), "owned_by": "dcnr"}
+    # Clients read the context length under the name that vLLM gives it, or under OpenRouter's.
+    return entry | {"max_model_len": model.context, "context_length": model.context}
 
 
 ROUTES = (Route("/v1/models", _list), Route("/v1/models/{name:path}", _retrieve))

@@ -94,6 +94,8 @@ class Listed:
 
     name: str
     created_unix_s: float
+    context: int
+    """Maximum length of prompt and completion together, in tokens."""
 
 
 class LiveState(Protocol):

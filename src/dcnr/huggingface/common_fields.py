@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -59,19 +60,24 @@ _HARMLESS = frozenset(
 """``config.json`` fields that an import ignores silently, as they do not change the logits in ``transformers``, except for rounding."""
 
 
-def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> None:
-    """Raises ``InvalidNetwork`` for unsupported values of ``config.json`` fields that any family may have. ``known``: its own fields."""
+def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> int | None:
+    """Raises ``InvalidNetwork`` for unsupported values of ``config.json`` fields that any family may have. ``known``: its own fields.
+
+    Returns the length beyond which ``transformers`` would truncate the KV cache, and so compute other logits; ``None`` = there is none.
+    """
     for name, (supported, expected) in _RESTRICTED.items():
         if name in values and values[name] not in supported:
             raise refusal(name, values[name], expected)
-    for name in _CACHE_WINDOWS:
-        window = values.get(name)
-        if name not in known and isinstance(window, int | float) and 0 < window < context:
+    given = {name: values.get(name) for name in _CACHE_WINDOWS if name not in known}
+    windows = {name: size for name, size in given.items() if isinstance(size, int | float) and 0 < size < math.inf}
+    for name, window in windows.items():
+        if window < context:
             raise refusal(
                 name,
                 window,
                 f"null or at least the context of {context}, because this family's attention has no such window",
             )
+    return min(map(int, windows.values()), default=None)
 
 
 def unknown_fields(values: Mapping[str, Any], known: Collection[str]) -> tuple[str, ...]:

@@ -152,7 +152,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     for family in FAMILIES.values():
         config = family.write(actual)
         try:
-            written = replace(family.read(family.fields(config)).within(context), fused=actual.fused)
+            written = replace(family.read(family.fields(config)).within(actual.positions), fused=actual.fused)
             differences = list(_differences(actual, written))
         except InvalidNetwork as error:
             written, differences = actual, list(error.problems)

@@ -151,11 +151,13 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
             argument="context",
         )
     context = context or min(decoder.positions, context_most)
-    check_common(values, fields.known, context)
+    window = check_common(values, fields.known, context)
+    if window is not None and not decoder.learned_positions:
+        decoder = replace(decoder, positions=min(decoder.positions, window))
     return _ParsedConfig(
         values=values,
         family=family,
-        decoder=decoder.within(context),
+        decoder=decoder.within(decoder.positions),
         context=context,
         ignored=unknown_fields(values, fields.known),
     )

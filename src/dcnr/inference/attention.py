@@ -6,7 +6,7 @@ whole block and all earlier ones, so a position's result does not depend on how 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import torch
@@ -35,13 +35,16 @@ def _split(span: Span, most: int) -> list[Span]:
 
 
 class RotaryEmbedding:
-    """Rotary position embedding (RoPE), as a table of complex numbers [positions, head size / 2]."""
+    """Rotary position embedding (RoPE), as a table of complex numbers [positions, head size / 2] that grows with the sequences."""
 
-    def __init__(self, table: Tensor) -> None:
-        self._table = table
-        self.rows: Tensor = table
+    def __init__(self, make_table: Callable[[int], Tensor]) -> None:
+        self._make_table = make_table
+        self.rows = self._table = make_table(BLOCK)
 
-    def prepare(self, positions: Tensor) -> None:
+    def prepare(self, positions: Tensor, last: int) -> None:
+        """Selects the table's rows for a step's ``positions``, of which ``last`` is the highest."""
+        if last >= len(self._table):
+            self._table = self._make_table(1 << last.bit_length())
         self.rows = self._table[positions].unsqueeze(1)
 
 

@@ -13,6 +13,7 @@ from dcnr.inference.attention import Span
 from dcnr.inference.kv_cache import BLOCK, KVCache
 from dcnr.inference.layers import IDENTITY, Compiler
 from dcnr.inference.serving_class import find_kernels
+from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import ATTENTION, why_no_kv_cache
 from dcnr.model.network import Network
 
@@ -46,7 +47,7 @@ class Decoder:
         result = network.results[0]
         needed = network.upstream([result.node_id])
         own = needed if vnodes is None else needed.intersection(vnodes)
-        self.context = network.definition.inputs[0].shape[0]
+        self.context = max_context(network)
         """Maximum sequence length in tokens."""
         compiler = Compiler(network=network, weights=weights, kernels=self.kernels, context=self.context)
         edges = network.definition.edges
@@ -165,7 +166,7 @@ class Decoder:
         positions = torch.tensor([row[1] for row in rows] + [0] * padding)
         spans = self._spans(rows)
         for rotation in self._rotations:
-            rotation.prepare(positions)
+            rotation.prepare(positions, max(span.position + span.size for span in spans) - 1)
         for workspace in self._workspaces:
             workspace.prepare(size, spans, self._kv_cache)
         self._positions.rows = positions

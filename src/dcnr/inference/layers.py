@@ -189,8 +189,9 @@ def _rotation(compiler: Compiler, info: VNodeInfo) -> RotaryEmbedding:
         original = integer(settings, "rope_original_len") if settings["rope_original_len"] is not None else 0
     key = (integer(settings, "head_dim"), number(settings, "rope_theta"), scaling, kind, original)
     if key not in compiler.rotations:
-        cos, sin = angles(compiler.context, *key, torch.float32)
-        compiler.rotations[key] = RotaryEmbedding(torch.complex(cos, sin).squeeze(1))
+        compiler.rotations[key] = RotaryEmbedding(
+            lambda length: torch.complex(*angles(length, *key, torch.float32)).squeeze(1)
+        )
     return compiler.rotations[key]
 
 

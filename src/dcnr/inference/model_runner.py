@@ -81,7 +81,7 @@ def load(
     own = [network.vnodes[vnode].outputs[slot].shape for vnode, slot in passed_on if vnode in stages[stage]]
     return ModelRunner(
         decoder=decoder,
-        kv_tokens=settings["positions"] or settings["cache_bytes"] // decoder.position_bytes,
+        kv_tokens=settings["positions"] or settings["cache_bytes"] // max(decoder.position_bytes, 1),
         vocabulary=min(settings["vocabulary"] or logits, logits, embedded),
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),

@@ -11,6 +11,7 @@ import hmac
 import json
 import logging
 import subprocess
+import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
@@ -200,7 +201,7 @@ class ServingProcesses:
                     if "prepared" in state:
                         child.update(progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
                         continue
-                    child.context = state.pop("context", child.context)
+                    child.context = min(state.pop("context", child.context), effect.context or sys.maxsize)
                     child.vocabulary = state.pop("vocabulary", child.vocabulary)
                     if child.status.state == "loading":
                         child.finish_pending()

@@ -2,14 +2,43 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.protocol.inference import RANGES, Ask
 
+TOO_LONG = "This model's maximum context length is"
+"""Start of the message by which programs recognize that the context length is exceeded."""
+
+
+def fitting_tokens(prompt: Sequence[int], max_tokens: int, context: int, argument: str = "prompt") -> int:
+    """Returns ``max_tokens``, reduced to what the prompt leaves of the context. Raises :class:`UsageError` for an empty prompt, and for
+    one that leaves nothing. ``argument``: the name under which the prompt was given."""
+    if not prompt:
+        raise UsageError("the prompt has no tokens", argument=argument)
+    if len(prompt) + min(max_tokens, 1) > context:
+        raise too_long(len(prompt), context, argument)
+    return min(max_tokens, context - len(prompt))
+
+
+def only_scores(max_tokens: int, prompt_logprobs: bool) -> bool:
+    """Whether a request only scores its prompt. The last token is then a target as in training, and needs no position in the context."""
+    return prompt_logprobs and not max_tokens
+
+
+def too_long(prompt_tokens: int, context: int, argument: str = "prompt") -> UsageError:
+    """The error for a prompt that leaves no room for a completion."""
+    return UsageError(
+        f"{TOO_LONG} {context} tokens. However, you requested {prompt_tokens} tokens in the prompt, which leaves none for the "
+        "completion. Shorten the prompt",
+        argument=argument,
+    )
+
 
 def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
     """Raises :class:`UsageError` for an invalid request. ``context``: maximum sequence length. ``vocabulary``: number of valid token ids."""
-    length = len(ask.prompt) - ask.given + ask.max_tokens
+    length = len(ask.prompt) - ask.given + ask.max_tokens - only_scores(ask.max_tokens, ask.prompt_logprobs)
     values = ((name, getattr(ask.sampling, name), possible) for name, possible in RANGES.items())
     obstacles = (
         (not ask.prompt, "the prompt is empty: it needs at least one token"),

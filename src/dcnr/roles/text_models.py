@@ -12,14 +12,17 @@ from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.replicas import Model
+from dcnr.client.replicas import Model, expected_context
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
 from dcnr.gateway.ports import Listed, Prompt
+from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Network
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.dataset import tokenizer_key
@@ -139,6 +142,7 @@ class TextModels:
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
+        self._networks: dict[NetworkId, Network] = {}
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
 
@@ -151,17 +155,29 @@ class TextModels:
 
     async def models(self) -> list[Listed]:
         """Lists ``current``, the releases, and the models and sessions with a checkpoint, as far as they have a tokenizer."""
-        created: dict[str, float] = {}
+        found: dict[str, tuple[float, NetworkId]] = {}
         for info in reversed(await self._client.releases()):
             if info.release.reads:
                 if info.current:
-                    created = {CURRENT: info.added_unix_s} | created
-                created[info.release.name] = info.added_unix_s
+                    found = {CURRENT: (info.added_unix_s, info.release.network)} | found
+                found[info.release.name] = info.added_unix_s, info.release.network
         for session in reversed(await self._client.sessions()):
             if session.committed_step > 0 and Record.from_bytes(session.record).tokenizer:
                 for name in (session.network_name, session.name or session.session):
-                    created.setdefault(name, session.created_unix_s)
-        return [Listed(name=name, created_unix_s=at) for name, at in created.items()]
+                    found.setdefault(name, (session.created_unix_s, session.network))
+        nodes = await self._client.nodes()
+        return [
+            Listed(name=name, created_unix_s=at, context=await self._context(name, network, nodes))
+            for name, (at, network) in found.items()
+        ]
+
+    async def _context(self, name: str, network: NetworkId, nodes: Sequence[m.NodeInfo]) -> int:
+        """A model's context length, without loading it: that of its replicas, or else what the free memory of a PNode would allow."""
+        if name in self._answers and (context := self._answers[name].replicas.context):
+            return context
+        if network not in self._networks:
+            self._networks[network] = await asyncio.to_thread(analyse, (await self._client.network(network))[1])
+        return expected_context(self._networks[network], self._precision or "fp16", nodes, self._client.limits)
 
     async def model(self, name: str) -> TextModel:
         model = await self._model(name)
@@ -205,15 +221,12 @@ class TextModels:
         info = await self._client.trained(name)
         if isinstance(info, ReleaseInfo):
             reads, target, step = info.release.reads, info.id, 0
-            definition = (await self._client.network(info.release.network))[1]
-            context = next((entry.shape[0] for entry in definition.inputs if len(entry.shape) == 1), 0)
         else:
-            record = Record.from_bytes(info.record)
-            reads, target, step, context = record.tokenizer, info.session, info.committed_step, record.context
+            reads, target, step = Record.from_bytes(info.record).tokenizer, info.session, info.committed_step
         return TextModel(
             templates=self._templates,
             generator=UncachedGenerator(client=self._client, target=target, fingerprint=f"{target[:12]}-{step}"),
-            context=context,
+            context=await self._client.uncached_context(info),
             tokenizer=await self._tokenizer(name, reads),
             release=await self._client.base_release(info),
         )

@@ -34,6 +34,8 @@ MIN_TOKENS = "min-tokens"
 """Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
 INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
+LONG_CONTEXT = "long-context"
+"""Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
 LORA = "lora"
 """Name of the PNode feature of training and serving models with LoRA adapters."""
 RELEASES = "releases"
@@ -452,6 +454,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     INFERENCE: lambda recipe, _: False,
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
+    LONG_CONTEXT: lambda *_: False,
 }
 """Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is
 only placed on PNodes that have announced the features that it needs. A PNode announces all that its code lists here."""

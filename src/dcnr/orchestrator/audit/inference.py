@@ -172,7 +172,9 @@ class ResponseAudits:
         def suits(peer: PeerId, node: Node) -> bool:
             trusted = node.operator not in operators if node.operator else disputed
             able = not response.min_tokens or MIN_TOKENS in node.capabilities.features
-            return trusted and able and node.available and peer not in asked and peer not in nodes.distrusted
+            if not (trusted and able and node.available) or peer in asked or peer in nodes.distrusted:
+                return False
+            return served.weights.need.context_on(node, effects) >= len(response.prompt) + len(response.tokens)
 
         end, loading = Instant(effects.awake + effects.limits.auditor_patience_s), False
         while True:

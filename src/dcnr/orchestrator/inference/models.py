@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from dcnr.errors import DCNRError, UnknownName, UsageError
@@ -38,6 +39,8 @@ class _Subscription:
     renewed_at: Instant
     followers: dict[int, _View | None] = field(default_factory=dict)
     """The subscribers' request ids, each with a summary of the replica list that it was last sent; ``None`` = nothing yet."""
+    batch_jobs: dict[int, int] = field(default_factory=dict)
+    """The request ids of the subscribers that are batch jobs, each with the number of replicas that it has asked for."""
 
 
 class ServedModels:
@@ -79,6 +82,8 @@ class ServedModels:
                 self._effects.flows.start(self._renew(subscription, find))
         subscription = self._subscriptions[key]
         subscription.followers[request] = None
+        if message.replicas > 0:
+            subscription.batch_jobs[request] = message.replicas
         subscription.served.avoid(message.avoid)
         if self._timer_set:
             self.reconcile()
@@ -89,9 +94,12 @@ class ServedModels:
         """Unsubscribes a client that has closed its stream."""
         self._resolving.discard(request)
         for key, subscription in list(self._subscriptions.items()):
+            batch_job = subscription.batch_jobs.pop(request, 0)
             if subscription.followers.pop(request, self) is not self and not subscription.followers:
                 del self._subscriptions[key]
-                self._forget_unused(ReplicaSet.release)
+                # The job's next model may need the memory.
+                unload = partial(ReplicaSet.end, reason="its evaluation has ended")
+                self._forget_unused(unload if batch_job else ReplicaSet.release)
 
     def is_served(self, release: str) -> bool:
         """Whether the release with this id is served, or about to be."""
@@ -151,7 +159,11 @@ class ServedModels:
 
     def reconcile(self) -> None:
         """Reconciles all replica sets, and sends changes to subscribers. Runs regularly, and after every event that cannot wait."""
+        for served in self._served.values():
+            served.batch_replicas = 0
         for subscription in self._subscriptions.values():
+            served = subscription.served
+            served.batch_replicas = max((served.batch_replicas, *subscription.batch_jobs.values()))
             if subscription.next is not None:
                 subscription.next.inherited_load = subscription.served.load
         for served in list(self._served.values()):
@@ -196,7 +208,7 @@ class ServedModels:
                 step=weights.step,
                 network=weights.owner.written.id,
                 tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
-                context=weights.context,
+                context=weights.need.memory.declared,
                 definition=weights.definition if new_weights else b"",
                 description=release.to_bytes() if release is not None and new_weights else b"",
                 replicas=replicas,
@@ -222,10 +234,12 @@ class ServedModels:
             latency_s=node.latency_s,
             audited=not trusts(self._effects, node),
             features=tuple(name for name in offered[0] if all(name in features for features in offered)),
+            context=replica.context,
         )
 
 
 def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change a client must hear of at once. Request counts are left out: they change all the time."""
     progress = int(20 * replica.progress)
-    return replica.peer, replica.addresses, replica.serving_class, replica.state, progress, replica.waiting > 0
+    abilities = replica.serving_class, replica.context
+    return replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

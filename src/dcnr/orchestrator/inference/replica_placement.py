@@ -9,10 +9,11 @@ from typing import Final
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import announced
+from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.recipe import INFERENCE, LORA
+from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
@@ -38,6 +39,22 @@ class ReplicaNeeds:
     lora: bool = False
     """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
     node_types: frozenset[str]
+    memory: InferenceMemory
+
+    def longest_on(self, node: Node) -> int:
+        """The context length that a PNode's version allows: older ones only serve the model's declared input length."""
+        return self.memory.longest if LONG_CONTEXT in node.capabilities.features else self.memory.declared
+
+    def context_on(self, node: Node, effects: Effects) -> int:
+        """The context length of a PNode's replica of the whole model: as it has reported, or else as its free memory would allow."""
+        for state in node.servings:
+            if state.serving == self.serving and state.state in ("loading", "ready"):
+                return min(state.context or self.memory.declared, self.memory.longest)
+        return min(self.longest_on(node), self.memory.context(effects.nodes.free_bytes(node, None)))
+
+    def context_class(self, context: int) -> int:
+        """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
+        return ((self.memory.longest - 1) // max(context, 1)).bit_length()
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
@@ -58,14 +75,16 @@ def choose_pnode(
     failed: Mapping[PeerId, str],
     *,
     trusted: bool = True,
+    longest: bool = False,
 ) -> Node | str:
     """The best PNode for a new replica, or the reason why there is none.
 
     ``without``: PNodes that have a replica, or that a client cannot reach. ``failed``: recent failures, with their reasons.
+    ``longest``: a long context counts for more than speed.
     """
     obstacles: dict[str, int] = {}
     speed = speeds(need, effects)
-    fit: list[tuple[tuple[bool, bool, float, PeerId], Node]] = []
+    fit: list[tuple[tuple[bool, bool, int, float, PeerId], Node]] = []
     for peer, node in effects.nodes.items():
         if not node.usable or peer in without:
             continue
@@ -76,7 +95,8 @@ def choose_pnode(
         loaded = any(state.serving == need.serving for state in node.servings)
         sending_s = effects.nodes.upload_s(peer, TYPICAL_TOKENS * _TOKEN_BYTES)
         seconds = max(TYPICAL_TOKENS / speed(node), sending_s) + node.latency_s
-        fit.append(((effects.nodes.on_probation(peer), not loaded, seconds, peer), node))
+        shortness = need.context_class(need.context_on(node, effects)) if longest else 0
+        fit.append(((effects.nodes.on_probation(peer), not loaded, shortness, seconds, peer), node))
     if fit:
         return min(fit, key=lambda one: one[0])[1]
     if not obstacles:

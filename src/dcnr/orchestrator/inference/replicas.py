@@ -16,17 +16,22 @@ from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
-from dcnr.model.inference_memory import memory
+from dcnr.model.inference_memory import kv_capacity, memory
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
-from dcnr.orchestrator.inference.splitting import ModelLayout, divide, layout_of, states_of
+from dcnr.orchestrator.inference.splitting import ModelLayout, Split, divide, layout_of, states_of
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release
 from dcnr.trust.responses import served_id
+
+_FIRST_WAVE = 4
+"""Number of PNodes that load a model together for a batch job. Later waves are as large as the number of ready replicas."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -55,8 +60,13 @@ class ModelVersion:
         return canonical_json(self.owner.written.definition)
 
     @cached_property
+    def network(self) -> Network:
+        """The model as replicas compute it, whatever row length and adapters its session has."""
+        return rewritten(self.owner.written, SERVING)
+
+    @cached_property
     def need(self) -> ReplicaNeeds:
-        network = self.owner.served
+        network = self.network
         size = memory(network, self.precision, self.owner.effects.limits)
         return ReplicaNeeds(
             serving=self.id,
@@ -65,16 +75,12 @@ class ModelVersion:
             lora=bool(self.owner.network.adapters),
             flops=2 * network.parameter_count,
             node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
+            memory=size,
         )
 
     @cached_property
     def layout(self) -> ModelLayout:
-        return layout_of(self.owner.served, self.precision)
-
-    @property
-    def context(self) -> int:
-        """Maximum sequence length in tokens."""
-        return self.owner.served.definition.inputs[0].shape[0]
+        return layout_of(self.network, self.precision)
 
     @property
     def name(self) -> str:
@@ -93,6 +99,8 @@ class Replica:
     """The pipeline stages, if the model is split. The first one receives the requests."""
     hosts: dict[PeerId, Incarnation]
     """The PNodes of all stages, in order."""
+    context: int
+    """Longest sequence that the replica serves, in tokens: an estimate until its PNode has reported it."""
     token: str
     begun_at: Instant
     asked_at: Instant
@@ -125,6 +133,8 @@ class ReplicaSet:
     """The reason why no further replica could be added."""
     inherited_load: int = 0
     """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
+    batch_replicas: int = 0
+    """Number of replicas that batch jobs have asked for, whatever the load is."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which a replica failed: the end of their backoff, and the reason."""
     _avoided: dict[PeerId, Instant] = field(default_factory=dict)
@@ -155,6 +165,11 @@ class ReplicaSet:
         """Whether this model version has no replica after recent failures, for example because its weights were deleted."""
         return not self.replicas and bool(self._failed)
 
+    @property
+    def _context(self) -> int:
+        """The longest context of any replica; 0 = there is none."""
+        return max((replica.context for replica in self.replicas.values()), default=0)
+
     def avoid(self, peers: Collection[PeerId]) -> None:
         """Records that a client gets no responses from these PNodes."""
         for peer in peers:
@@ -165,18 +180,19 @@ class ReplicaSet:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
         self.weights.owner.commits.held.remove(self.weights.step)
 
-    def end(self) -> None:
-        """Ends all replicas, because newer weights have taken over. Their open requests are finished."""
+    def end(self, reason: str = "newer weights are ready") -> None:
+        """Ends all replicas. Their open requests are finished."""
         for peer in list(self.replicas):
-            self._dismiss(peer, "newer weights are ready")
+            self._dismiss(peer, reason)
         self.release()
 
     # --- decisions ------------------------------------------------------------------------------------------
 
     def reconcile(self) -> None:
+        context_before = self._context
         for peer in list(self.replicas):
             self._refresh(peer)
-        now, nodes = self.effects.now, self.effects.nodes
+        now = self.effects.now
         self._avoided = {peer: until for peer, until in self._avoided.items() if until > now}
         staying = {
             peer: replica
@@ -187,6 +203,12 @@ class ReplicaSet:
         if ready:
             for peer in [peer for peer in self.replicas if self._leaves(peer)]:
                 self._dismiss(peer, "it is paused or leaves")
+        if 0 < self._context < context_before and (longer := self._longer(self._context)):
+            self._add(longer)  # At once, so that clients wait for it instead of cutting their responses short.
+            return
+        if len(staying) < self.batch_replicas and now >= self._search_at:
+            self._spread(len(staying), len(ready))
+            return
         loading = [replica.begun_at for replica in staying.values() if not replica.ready]
         # Another PNode may load faster. More than two would only share the uplinks of the peers that have the weights.
         if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
@@ -194,15 +216,26 @@ class ReplicaSet:
         waiting = all(replica.state and replica.state.waiting for replica in ready.values())
         if waiting or _capacity(ready.values()) < self.inherited_load:
             if now >= self._search_at:
-                candidate = self._best()
-                self.reason = candidate if isinstance(candidate, str) else ""
-                if not isinstance(candidate, str):
-                    self._add(candidate)
-                # A search looks at every PNode, of which there may be thousands.
-                self._search_at = Instant(now + len(nodes) // 100 * 0.1)
-        elif now - self._compared_at >= self.effects.limits.rebalance_every_s:
+                self._grow()
+        elif now - self._compared_at >= self.effects.limits.rebalance_every_s and not self.batch_replicas:
             self._compared_at = now
             self._rebalance(ready)
+
+    def _grow(self) -> bool:
+        """Adds a replica if a PNode can take one, and returns whether it has."""
+        candidate, effects = self._best(), self.effects
+        self.reason = candidate if isinstance(candidate, str) else ""
+        if not isinstance(candidate, str):
+            self._add(candidate)
+        # A search looks at every PNode, of which there may be thousands.
+        self._search_at = Instant(max(self._search_at, effects.now) + len(effects.nodes) // 100 * 0.1)
+        return not isinstance(candidate, str)
+
+    def _spread(self, count: int, ready: int) -> None:
+        """Adds replicas for batch jobs to the ``count`` that there are, in waves, because all download the weights over one uplink."""
+        for _ in range(count, min(self.batch_replicas, ready + max(ready, _FIRST_WAVE))):
+            if not self._grow():
+                return
 
     def _leaves(self, peer: PeerId) -> bool:
         return any(self.effects.nodes[host].leaving for host in self.replicas[peer].hosts)
@@ -236,6 +269,8 @@ class ReplicaSet:
             states.append(state)
         first = states[0]
         replica.state = next((state for state in states if state is None or state.state != "ready"), first)
+        if first is not None and not replica.parts:
+            replica.context = self.weights.need.context_on(effects.nodes[peer], effects)
         if first is not None and first.tokens_per_s > 0:
             effects.nodes[peer].speeds[self.weights.need.model] = first.tokens_per_s
         if replica.ready and first is not None:
@@ -246,7 +281,8 @@ class ReplicaSet:
             self._send_serve(replica)
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
-        """Adds a replica on a much faster PNode or a spare on a second machine, or ends the slowest one if it is not needed any more."""
+        """Adds a replica on a much faster PNode, on one with a much longer context, or a spare on a second machine; or ends the slowest
+        one if it is not needed any more."""
         effects, need = self.effects, self.weights.need
         speed = speeds(need, effects)
         trusted = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
@@ -254,7 +290,8 @@ class ReplicaSet:
         beside = effects.nodes.beside(order[0])
         # Loading can take a minute, for which all requests would wait if the only machine with a replica were lost.
         spare = next((peer for peer in order if peer in trusted and peer not in beside), None)
-        extra = [peer for peer in order[1:] if peer != spare]
+        longest = min(order, key=lambda peer: (peer not in trusted, need.context_class(ready[peer].context)))
+        extra = [peer for peer in order[1:] if peer not in (spare, longest)]
         room = _capacity(replica for peer, replica in ready.items() if peer not in extra[-1:])
         if not extra or sum(replica.load for replica in ready.values()) > room:
             self._needed_at = effects.now
@@ -265,12 +302,24 @@ class ReplicaSet:
         least = effects.limits.serving_gain * speed(effects.nodes[order[0]]) if trusted else 0.0
         if isinstance(candidate, Node) and trusts(effects, candidate) and speed(candidate) > least:
             self._add(candidate)
+        elif longer := self._longer(ready[longest].context):
+            self._add(longer)
         elif spare is None:
             # Half of its memory stays free for training.
             twice = replace(need, size_bytes=2 * need.size_bytes)
-            candidate = choose_pnode(twice, effects, {*self.replicas, *self._avoided, *beside}, self._recent_failures())
+            without = {*self.replicas, *self._avoided, *beside}
+            candidate = choose_pnode(twice, effects, without, self._recent_failures(), longest=True)
             if isinstance(candidate, Node):
                 self._add(candidate)
+
+    def _longer(self, context: int) -> Node | None:
+        """A trusted PNode without a replica that would serve the model's full context, or at least twice ``context``."""
+        need, effects = self.weights.need, self.effects
+        if context >= need.memory.longest:
+            return None
+        node = choose_pnode(need, effects, {*self.replicas, *self._avoided}, self._recent_failures(), longest=True)
+        enough = min(2 * context, need.memory.longest)
+        return node if isinstance(node, Node) and need.context_on(node, effects) >= enough else None
 
     def _recent_failures(self) -> dict[PeerId, str]:
         """The failure reasons of the PNodes that are still in their backoff."""
@@ -285,34 +334,39 @@ class ReplicaSet:
             self._add(candidate)
         return isinstance(candidate, Node)
 
-    def _best(self) -> Node | tuple[m.ModelPart, ...] | str:
-        """Where to add a replica: a trusted PNode, else pipeline stages if there is no replica yet, else an untrusted PNode; or why
-        nowhere."""
+    def _best(self) -> Node | Split | str:
+        """Where to add a replica: a trusted PNode, else pipeline stages for the first replica or a batch job, else an untrusted PNode; or
+        why nowhere. The first replica goes where the context is longest, and further ones where they are fastest."""
         need, effects, failed = self.weights.need, self.effects, self._recent_failures()
         without = {*self.replicas, *self._avoided}
-        candidate = choose_pnode(need, effects, without, failed)
+        candidate = choose_pnode(need, effects, without, failed, longest=not self.replicas)
         if isinstance(candidate, str) and self._avoided and not self.replicas:
             candidate = choose_pnode(need, effects, (), failed)  # Other clients may reach it.
         if isinstance(candidate, Node):
             return candidate
-        if not self.replicas and (parts := divide(self.weights.layout, need, effects, failed)):
-            return parts
+        omitted = failed | {host: "" for replica in self.replicas.values() for host in replica.hosts}
+        if (not self.replicas or self.batch_replicas) and (
+            split := divide(self.weights.layout, need, effects, omitted)
+        ):
+            return split
         return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
 
-    def _add(self, candidate: Node | tuple[m.ModelPart, ...]) -> None:
+    def _add(self, candidate: Node | Split) -> None:
         effects = self.effects
         parts: tuple[m.ModelPart, ...] = ()
         if isinstance(candidate, Node):
             serving, hosts = self.weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
+            context = self.weights.need.context_on(candidate, effects)
         else:
             # The KV caches of stages only match if they were started together, so each start gets its own id.
-            parts, serving = candidate, effects.draw_key()
+            parts, context, serving = candidate.parts, candidate.context, effects.draw_key()
             hosts = {part.host.peer: part.host.incarnation for part in parts}
         peer = next(iter(hosts))
         replica = Replica(
             serving=serving,
             parts=parts,
             hosts=hosts,
+            context=context,
             token=effects.draw_key(),
             begun_at=effects.now,
             asked_at=effects.now,
@@ -332,7 +386,7 @@ class ReplicaSet:
         token = effects.token(f"objects/{weights.owner.id}/read")
         for number, host in enumerate(replica.hosts):
             stored = weights.manifest.states
-            read = states_of(weights.owner.served, replica.parts[number], stored) if replica.parts else stored
+            read = states_of(weights.network, replica.parts[number], stored) if replica.parts else stored
             message = m.ServeModel(
                 serving=replica.serving,
                 token=replica.token,
@@ -349,7 +403,8 @@ class ReplicaSet:
                 vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
                 name=weights.name,
                 parts=replica.parts,
-                positions=weights.layout.cached(len(replica.parts), effects.limits) if replica.parts else 0,
+                positions=len(replica.parts) * kv_capacity(replica.context),
+                context=replica.context if replica.parts else weights.need.memory.longest,
             )
             effects.send(host, message)
 

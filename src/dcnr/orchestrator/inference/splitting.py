@@ -10,7 +10,7 @@ from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.inference_memory import kv_capacity
+from dcnr.model.inference_memory import declared_length, kv_capacity, kv_length
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
@@ -33,18 +33,28 @@ class ModelLayout:
     """Prefix sums of the VNodes' weights, in bytes."""
     position: tuple[int, ...]
     """Prefix sums of the VNodes' KV cache per token, in bytes."""
-    context: int
+    declared: int
+    """The model's declared input length, in tokens."""
     row_bytes: int
     """Bytes of activations per token that go from one stage to the next."""
 
     def cached(self, parts: int, limits: Limits) -> int:
-        """KV cache size of each stage, in tokens: one long sequence for each engine. There are as many engines as stages (``parts``)."""
-        return parts * kv_capacity(min(self.context, limits.serving_positions_least))
+        """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage,
+        and one for the copy that growing makes."""
+        return (parts + 1) * kv_capacity(min(self.declared, limits.serving_positions_least))
 
     def size(self, first: int, last: int, cached: int) -> int:
         """Bytes that a stage needs, as in :func:`dcnr.model.inference_memory.memory`, without the overhead of a process."""
-        position = self.position[last] - self.position[first]
-        return self.weights[last] - self.weights[first] + position * (cached + kv_capacity(self.context))
+        position = max(self.position[last] - self.position[first], 1)
+        return self.weights[last] - self.weights[first] + position * cached
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Split:
+    """The pipeline stages of a replica, and the longest sequence for which all of them have memory."""
+
+    parts: tuple[m.ModelPart, ...]
+    context: int
 
 
 def layout_of(network: Network, precision: str) -> ModelLayout:
@@ -59,7 +69,7 @@ def layout_of(network: Network, precision: str) -> ModelLayout:
         row_bytes=row_bytes,
         weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
-        context=network.definition.inputs[0].shape[0],
+        declared=declared_length(network),
     )
 
 
@@ -87,10 +97,8 @@ def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[
     return (*cuts, len(vnodes)), sum(4 * math.prod(shape[1:]) for shape in shapes)
 
 
-def divide(
-    layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]
-) -> tuple[m.ModelPart, ...]:
-    """Splits a replica into stages: fewest PNodes first, then least time per token; () = too little memory. ``failed``: PNodes to omit."""
+def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> Split | None:
+    """Splits a replica into stages: fewest PNodes first, then least time per token; ``None`` = too little memory. ``failed``: PNodes to omit."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
     free = {
         peer: nodes.free_bytes(node, None) - limits.serving_overhead_bytes
@@ -121,11 +129,15 @@ def divide(
                 options.append((token_s(hosts, ends), hosts, ends))
         if options:
             _, hosts, ends = min(options)
-            return tuple(
-                m.ModelPart(host=nodes.neighbour(peer), vnodes=layout.vnodes[first:last])
-                for peer, first, last in zip(hosts, (0, *ends), ends, strict=False)
-            )
-    return ()
+            parts, context = [], min(need.longest_on(nodes[peer]) for peer in hosts)
+            for peer, first, last in zip(hosts, (0, *ends), ends, strict=False):
+                parts.append(m.ModelPart(host=nodes.neighbour(peer), vnodes=layout.vnodes[first:last]))
+                # Half of what exceeds the minimum stays free for training.
+                spare_bytes = (free[peer] - layout.size(first, last, cached)) // 2
+                more = spare_bytes // max(layout.position[last] - layout.position[first], 1)
+                context = min(context, kv_length((cached + more) // (count + 1)))
+            return Split(parts=tuple(parts), context=context)
+    return None
 
 
 def _stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:

@@ -45,9 +45,9 @@ class UncachedGeneration(RequestQueue[GenerateRequest]):
     may_change_checkpoint = True
 
     def _inputs(self, request: GenerateRequest) -> tuple[m.InlineTensor, ...]:
-        tail = request.tokens[-self.owner.record.context :]
-        data = b"".join(token.to_bytes(8, "little") for token in tail)
         (entry,) = self.network.definition.inputs
+        tail = request.tokens[-entry.shape[0] :]
+        data = b"".join(token.to_bytes(8, "little") for token in tail)
         return (m.InlineTensor(column=entry.name, shape=(1, len(tail)), dtype="int64", data=data),)
 
     def accept(self, frame: m.TensorFrame) -> None:

@@ -50,6 +50,7 @@ from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
+from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.log import Base, Extension, SessionState, definition_key
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
@@ -245,9 +246,10 @@ class Clients:
             return self._without_session(await self.releases.network(release), release)
 
     async def _weights_to_serve(self, target: str, precision: str) -> ModelVersion:
-        """Resolves a release, session or model name to the newest weights that inference replicas can load."""
+        """Resolves a release, session or model name to the newest weights that inference replicas can load; or ``SESSION@STEP``."""
         await self.releases.fresh()
         release = self.releases.named(target)
+        target, wanted = checkpoint_named(target) if release is None else (target, None)
         if release is not None:
             owner = self._without_session(await self.releases.network(release), release)
         else:
@@ -266,7 +268,11 @@ class Clients:
         readable = [(step, manifest) for step, manifest in commits if manifest is not None]
         if not readable:
             raise Unavailable(f"session {owner.id} has no readable checkpoint")
-        step, manifest = readable[-1]
+        if wanted is not None and wanted not in dict(readable):
+            kept = ", ".join(str(step) for step, _ in readable)
+            raise NotFound(f"session {owner.id[:12]} has no checkpoint of step {wanted}, only of {kept}")
+        step = readable[-1][0] if wanted is None else wanted
+        manifest = dict(readable)[step]
         return ModelVersion(
             owner=owner,
             step=step,

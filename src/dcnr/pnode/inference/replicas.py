@@ -11,7 +11,7 @@ from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import memory
+from dcnr.model.inference_memory import declared_length, max_context, memory
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.memory import mb
 from dcnr.model.rewrite import SERVING, rewritten
@@ -28,6 +28,8 @@ class _LocalReplica:
     message: m.ServeModel
     reserved_bytes: int
     cache_bytes: int
+    context: int = 0
+    """Longest sequence for which the replica has memory, in tokens."""
     status: Served
     """The newest state that the replica's serving process has reported."""
     leases: dict[PeerId, Instant] = field(default_factory=dict)
@@ -97,6 +99,7 @@ class LocalReplicas:
                 waiting=model.status.waiting,
                 slots=model.status.slots,
                 reserved_bytes=model.reserved_bytes,
+                context=model.context,
                 name=model.message.name,
             )
             for serving, model in self._models.items()
@@ -146,16 +149,16 @@ class LocalReplicas:
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the definition cannot be used: {error}"
         if not reason:
-            needs = memory(network, message.precision, limits, own, message.positions)
+            longest = min(message.context or declared_length(network), max_context(network))
+            needs = memory(network, message.precision, limits, own, message.positions, longest)
             least, free = needs.fixed + needs.least, self._hosts.free_bytes()
             if least > free and self._hosts.contributors is not None:
                 free += self._hosts.contributors.make_room()
             if least > free:
                 reason = f"the model needs {mb(least)}, and {mb(free)} are free"
             else:
-                # Half of the rest stays free for training.
-                more = 0 if message.positions else min((free - least) // 2, needs.text * limits.max_num_seqs)
-                model.cache_bytes = needs.least + more
+                model.cache_bytes = needs.cache_bytes(free)
+                model.context = longest if message.positions else needs.context(free)
                 model.reserved_bytes = needs.fixed + model.cache_bytes
         if reason:
             model.status = Served(serving=message.serving, state="failed", reason=reason)
@@ -169,7 +172,9 @@ class LocalReplicas:
         model.permitted, model.source = None, peer
         hosts = [part.host.peer for part in model.message.parts]
         part = hosts.index(self._peer) if hosts else 0
-        self._out.append(Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part))
+        self._out.append(
+            Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part, context=model.context)
+        )
 
     # --- serving processes -------------------------------------------------------------------------------------
 

@@ -1,0 +1,116 @@
+"""The context length of replicas, which follows from the model's positions and each PNode's memory; and replicas for batch jobs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dcnr.ids import PeerId
+from dcnr.machine import Serve
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.inference_memory import memory
+from dcnr.model.positions import with_context
+from dcnr.model.templates import llama
+from dcnr.session.recipe import FEATURES, LONG_CONTEXT
+from tests.orchestrator.test_replicas import LIMITS, Bench
+from tests.pnode.lab import Lab
+from tests.pnode.test_servings import MODEL, states
+
+POSITIONS = 131_072
+_LONG = analyse(llama(layers=4, dim=8, heads=2, vocab=90, context=POSITIONS).definition())
+NETWORK = analyse(with_context(_LONG, 128).definition)
+NEEDS = memory(NETWORK, "fp16", LIMITS)
+LEAST = NEEDS.fixed + NEEDS.least
+OLD = tuple(name for name in FEATURES if name != LONG_CONTEXT)
+
+
+def contexts(bench: Bench) -> dict[str, int]:
+    return {replica.peer: replica.context for replica in bench.told[1].replicas}
+
+
+def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
+    def admitted(memory_bytes: int, context: int = POSITIONS) -> int:
+        lab = Lab(memory_bytes=memory_bytes).link()
+        lab.deliver(replace(MODEL, definition=canonical_json(NETWORK.definition), context=context))
+        (serve,), state = lab.take(Serve), states(lab)["one"]
+        assert serve.context == state.context
+        assert 2 * state.context * NEEDS.position < serve.cache_bytes < state.reserved_bytes <= memory_bytes
+        return state.context
+
+    assert admitted(LEAST) == 128
+    assert 4000 < admitted(LEAST + 20_000 * NEEDS.position) < 5000
+    assert admitted(1 << 30) == POSITIONS
+    assert admitted(1 << 30, context=0) == 128, "the clients of an older orchestrator send no more"
+
+
+def test_a_longer_context_counts_before_speed_and_is_replaced_at_once() -> None:
+    bench = Bench(network=NETWORK)
+    old = bench.join("old", 99.0, features=OLD)
+    bench.join("small", 50.0, memory_bytes=LEAST)
+    large, other = bench.join("large", 2.0), bench.join("other", 1.0)
+    bench.follow()
+    assert contexts(bench) == {"large": POSITIONS}
+    assert bench.told[1].context == 128, "older clients ask any replica for that much"
+    bench.report(large, context=POSITIONS, waiting=1)
+    bench.report(large, context=POSITIONS)
+    bench.report(old)
+    assert contexts(bench) == {"large": POSITIONS, "old": 128}
+    bench.lose(large)
+    assert contexts(bench) == {"old": 128, other: POSITIONS}
+
+
+def test_a_pnode_with_a_much_longer_context_gets_a_replica_and_keeps_it() -> None:
+    bench = Bench(network=NETWORK)
+    small = bench.join("small", 50.0, memory_bytes=LEAST)
+    bench.follow()
+    bench.report(small, context=128)
+    large = bench.join("large", 1.0, memory_bytes=LEAST + 5000 * NEEDS.position)
+    bench.wait(LIMITS.rebalance_every_s + 2)
+    bench.report(large, context=10**9)
+    bench.wait(2 * LIMITS.serving_ttl_s)
+    assert contexts(bench) == {"small": 128, "large": POSITIONS}
+    assert not [event for event in bench.events if event.kind == "replica_ended"]
+
+
+def test_a_split_model_has_the_context_that_all_its_stages_allow() -> None:
+    def split(**second: object) -> int:
+        network = analyse(
+            with_context(analyse(llama(layers=4, dim=256, heads=2, vocab=90, context=4096).definition()), 16).definition
+        )
+        bench, whole = Bench(network=network), memory(network, "fp16", LIMITS)
+        size = whole.fixed + whole.least - 1
+        bench.join("a", memory_bytes=size)
+        bench.join("b", memory_bytes=size, **second)
+        bench.follow()
+        (context,) = contexts(bench).values()
+        for peer in "ab":
+            (order,) = bench.asked[PeerId(peer)].values()
+            lab = Lab(memory_bytes=size).link()
+            own = [
+                replace(part.host, peer=lab.machine.peer) if part.host.peer == peer else part.host
+                for part in order.parts
+            ]
+            lab.deliver(replace(order, parts=tuple(replace(p, host=h) for p, h in zip(order.parts, own, strict=True))))
+            (serve,) = lab.take(Serve)
+            assert serve.context == context
+        return context
+
+    assert 64 < split() < 4096
+    assert split(features=OLD) == 16
+
+
+def test_a_batch_job_gets_every_pnode_with_room_and_frees_them_at_its_end() -> None:
+    bench = Bench(network=NETWORK)
+    peers = [bench.join(name) for name in "abcdef"]
+    bench.join("small", memory_bytes=1 << 20)
+    bench.follow(replicas=100)
+    assert len(bench.serving()) == 4, "the others would only share the uplink"
+    for peer in peers:
+        bench.report(peer)
+    bench.wait(2 * LIMITS.serving_ttl_s)
+    assert bench.ready() == peers
+    bench.models.gone(1)
+    bench.settle()
+    assert bench.serving() == []
+    bench.follow(2, replicas=2)
+    assert len(bench.serving()) == 2
