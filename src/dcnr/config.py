@@ -369,8 +369,6 @@ class Limits:
     """Least KV cache, in tokens, for which a PNode needs memory to serve a model; at most the model's context length."""
     serving_restarts: int = 3
     """Most restarts of a serving process that was ready and has ended. After that, something is wrong with the machine."""
-    serving_files_bytes: int = 32 << 30
-    """Disk space for weights that a PNode has served, so that it need not download them again. The oldest are deleted first."""
     serving_slowdown: float = 10.0
     """Slowdown of training that is tolerated on a PNode that also serves inference, before its tasks count as hanging: training gets a
     tenth of the CPU where both need it."""
@@ -462,6 +460,20 @@ class Limits:
     passed_at_once: int = 2
     """Concurrent uploads of weight shards per PNode. With one, its uplink would idle between commands; with more, it would take longer
     until others can pass them on."""
+    weight_cache_bytes: int = 32 << 30
+    """Default size of a PNode's cache of released and served weights: some ten models of the size that home machines can train."""
+    cache_report_objects: int = 8192
+    """Most objects of its weight cache that a PNode offers to others, and most that it asks for at once: 0.5 MB each in a message."""
+    piece_bytes: int = 8 << 20
+    """Size of the pieces in which PNodes pass the weights of a release on: 7 s at 10 Mbit/s. Each costs the orchestrator two messages."""
+    piece_quick_s: float = 5.0
+    """Time below which a piece shows that its source can upload more at once. Beyond twice as long, it uploads fewer again."""
+    piece_slow_s: float = 60.0
+    """Time for a piece from another PNode beyond which the orchestrator helps with its second copy: 1 Mbit/s."""
+    piece_timeout_s: float = 120.0
+    """Deadline for a piece from another PNode, after which it is fetched elsewhere: what a source that stalls costs a PNode."""
+    piece_source_avoided_s: float = 600.0
+    """Time for which a PNode is not sent to a source again from which a piece has failed."""
     exchange_attempts: int = 3
     """Failed sends of a shard after which another reducer is chosen, and number of such reducers after which the sender is at fault."""
     summing_patience_s: float = 60.0

@@ -74,6 +74,8 @@ class LinkUp(Event):
     address: str
     registered: bool = True
     """Whether the PNode has registered at the peer. ``False`` if an orchestrator has dialed a PNode that has not registered there yet."""
+    passes_weights: bool = False
+    """Whether the peer is an orchestrator that has announced ``Registered.passes_weights``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -309,6 +311,48 @@ class Obtain(ObjectTransfer):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReserveWeights(Effect):
+    """Trim the weight cache to its limit, with room for the ``wanted`` objects (hash to size). Ends in :class:`WeightsReserved`."""
+
+    id: int
+    wanted: Mapping[Sha256, int]
+    keep: tuple[Sha256, ...]
+    """The objects that are in use. They are not evicted, even beyond the limit."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WeightsReserved(Event):
+    id: int
+    objects: tuple[Sha256, ...]
+    """The complete objects in the weight cache, the least recently used first."""
+    problem: str = ""
+    """Why the disk cannot take the wanted objects; '' = it can."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetPiece(Effect):
+    """Download a byte range of the release's object ``sha256`` into the weight cache, if its hash is ``digest``. Ends in :class:`Kept`."""
+
+    id: int
+    peer: PeerId
+    address: str
+    """As in :class:`ObjectTransfer`."""
+    token: str
+    sha256: Sha256
+    offset: int
+    size_bytes: int
+    digest: Sha256
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InstallWeights(Effect):
+    """Make the downloaded pieces of an object a complete object of the weight cache, if they have its hash. Ends in :class:`Kept`."""
+
+    id: int
+    sha256: Sha256
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Keep(Effect):
     """Hash a state object and write it to the home; ends in ``Kept``. Takes over the reference of ``handle``.
 
@@ -337,7 +381,7 @@ class Upload(ObjectTransfer):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopUpload(Effect):
-    """Cancel an :class:`Upload` or :class:`Obtain`. Its completion event or ``TransferFailed`` still follows."""
+    """Cancel an :class:`Upload`, :class:`Obtain` or :class:`GetPiece`. Its completion event or ``TransferFailed`` still follows."""
 
     id: int
 
@@ -376,7 +420,7 @@ class HomeScanned(Event):
     sessions: Mapping[SessionId, float] = field(default_factory=dict)
     """Sessions of which the home has states or retained tensors, each with the seconds since these last changed."""
     weights: tuple[Sha256, ...] = ()
-    """Weight files that are cached for inference."""
+    """The complete objects in the weight cache."""
     shards: tuple[Sha256, ...] = ()
     """Cached shards of remote tables."""
     problem: str = ""
@@ -385,7 +429,7 @@ class HomeScanned(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evict(Effect):
-    """Delete these cached inference weights and dataset shards from the PNode's home."""
+    """Delete these cached weights and dataset shards from the PNode's home."""
 
     objects: tuple[Sha256, ...]
 
@@ -522,6 +566,10 @@ class StopServing(Effect):
 
     serving: str
     patience_s: float
+
+
+FETCHED = 0.5
+"""A replica's loading progress after the download. Preparing the weights can take as long, and clients wait only during progress."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -680,6 +728,23 @@ class StoredWeights(Event):
     sha256: Sha256
     size_bytes: int
     damaged: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreHashPieces(Effect):
+    """Hash each piece of a release's object. Ends in :class:`PiecesHashed` or ``StoreFailed``."""
+
+    id: int
+    sha256: Sha256
+    size_bytes: int
+    piece_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PiecesHashed(Event):
+    id: int
+    digests: tuple[Sha256, ...]
+    """The sha256 of each piece; empty = the object is missing or damaged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -590,7 +590,8 @@ def test_real_pnodes_and_orchestrators_agree_about_replicas() -> None:
     known = len(told)
     second = promote("second")
     stage.run_till(lambda: told[-1].release == second)
-    assert all(replica.state == "ready" for news in told[known:] for replica in news.replicas)
+    assert all(any(replica.state == "ready" for replica in news.replicas) for news in told[known:])  # A spare may load.
+    assert all(replica.state == "ready" for replica in told[-1].replicas)
 
 
 class Anything(RuleBasedStateMachine):

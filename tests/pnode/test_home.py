@@ -120,7 +120,7 @@ def fill(home: HomeFolder) -> None:
     with home.write_peer_snapshot(GUARDED, WEIGHTS) as file:
         file.write(b"state")
     home.retain(RETAINED, 1, WEIGHTS, memoryview(b"tensor"))
-    home.keep_weights(WEIGHTS, b"weights")
+    home.weights.keep(WEIGHTS, b"weights")
     (home.path / "tables").mkdir()
     (home.path / "tables" / SHARD).write_bytes(b"rows")
 

@@ -17,8 +17,16 @@ import typer
 
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import has_packages, is_local
-from dcnr.cli.options import MACHINE_NAME, RELAY, GroupOption, LeadOption, MemoryOption
-from dcnr.cli.parsing import parse_group, parse_listen, parse_memory, parse_proxy, parse_size, typed_invite
+from dcnr.cli.options import MACHINE_NAME, RELAY, CacheLimitOption, GroupOption, LeadOption, MemoryOption
+from dcnr.cli.parsing import (
+    parse_cache_limit,
+    parse_group,
+    parse_listen,
+    parse_memory,
+    parse_proxy,
+    parse_size,
+    typed_invite,
+)
 from dcnr.cli.show.output import command, say
 from dcnr.errors import Unavailable, UsageError
 from dcnr.membership.invite import Invite, is_invite, parse_invite
@@ -48,7 +56,7 @@ def _home(given: Path | None) -> Path:
 
 @headings(
     {
-        "Resources": "memory threads up down",
+        "Resources": "memory threads cache_limit up down",
         "This machine": "name http defaults home",
         "Connections": "lan listen relay http_proxy",
         "Group of machines": "lead group",
@@ -66,6 +74,7 @@ def join(
     threads: Annotated[
         int | None, typer.Option(min=1, help="Threads that compute. Default: half of the cores.")
     ] = None,
+    cache_limit: CacheLimitOption = None,
     up: Annotated[
         str | None,
         typer.Option(metavar="SIZE", help="Maximum bytes per second to send, such as 500K. Default: unlimited."),
@@ -131,6 +140,7 @@ def join(
     given: dict[str, Any] = {
         "memory": memory,
         "threads": threads,
+        "cache_limit": cache_limit,
         "up": up,
         "down": down,
         "listen": listen,
@@ -149,6 +159,7 @@ def join(
         "listen": parse_listen(chosen["listen"]) if "listen" in chosen else None,
         "memory_bytes": parse_memory(chosen.get("memory")),
         "threads": chosen.get("threads") or max(1, usable_cores() // 2),
+        "cache_limit_bytes": parse_cache_limit(chosen.get("cache_limit")),
         "relay": chosen.get("relay", False),
         "name": chosen.get("name", ""),
         "http_proxy": parse_proxy(chosen.get("http_proxy", "")),

@@ -116,6 +116,14 @@ MemoryOption = Annotated[
         "--memory", metavar="SIZE", help="Memory for the model, such as 2GiB. Default: half of what is available."
     ),
 ]
+CacheLimitOption = Annotated[
+    str | None,
+    typer.Option(
+        "--cache-limit",
+        metavar="SIZE",
+        help="Disk space of a PNode for the weights of models that it keeps between sessions, such as 10GiB. Default: 32GiB.",
+    ),
+]
 PortableOption = Annotated[
     bool,
     typer.Option(

@@ -42,6 +42,11 @@ def parse_memory(text: str | None) -> int | None:
     return size
 
 
+def parse_cache_limit(text: str | None) -> int:
+    """Parses ``--cache-limit`` into bytes. 0 keeps no weights that are not in use."""
+    return LIMITS.weight_cache_bytes if text is None else parse_size(text, "--cache-limit")
+
+
 def parse_listen(text: str, option: str = "--listen") -> str:
     """Parses ``HOST:PORT`` or ``PORT``. Refuses ports above 65535, which would wrap around silently."""
     host, _, port = text.rpartition(":")

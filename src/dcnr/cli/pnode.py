@@ -15,6 +15,7 @@ from dcnr.cli.options import (
     MACHINE_NAME,
     ORCHESTRATOR,
     RELAY,
+    CacheLimitOption,
     GroupOption,
     InsecureOption,
     LeadOption,
@@ -22,6 +23,7 @@ from dcnr.cli.options import (
     PortableOption,
 )
 from dcnr.cli.parsing import (
+    parse_cache_limit,
     parse_group,
     parse_hosts,
     parse_listen,
@@ -41,7 +43,7 @@ from dcnr.pnode.audit.misbehavior_names import TEXTS
 @headings(
     {
         "Connections": "bootstrap listen insecure relay http_proxy",
-        "Resources": "memory threads upload_limit low_priority portable",
+        "Resources": "memory threads cache_limit upload_limit low_priority portable",
         "This machine": "name home store data_from",
         "Group of machines": "lead group",
     }
@@ -88,6 +90,7 @@ def pnode(
             help="Bytes per second for sending states, weights and summed gradients, such as 2M. Default: unlimited.",
         ),
     ] = None,
+    cache_limit: CacheLimitOption = None,
     data_from: Annotated[
         str,
         typer.Option(
@@ -172,6 +175,7 @@ def pnode(
         relay=relay,
         http_proxy=parse_proxy(http_proxy),
         upload_bytes_per_s=limit,
+        cache_limit_bytes=parse_cache_limit(cache_limit),
         data_from=parse_hosts(data_from),
         misbehave=misbehave or (),
         store=store,

@@ -15,8 +15,16 @@ import typer
 from dcnr.cli.connection import every_network, state_folder, up_note
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import KEYS, AllowOriginOption, is_local, offers, open_keys, parse_origins
-from dcnr.cli.options import ORCHESTRATOR, MirrorOption, PortableOption, StoreOption, TablesFromOption, UpnpOption
-from dcnr.cli.parsing import PORT_MOST, parse_hosts, parse_listen, parse_memory, parse_ports
+from dcnr.cli.options import (
+    ORCHESTRATOR,
+    CacheLimitOption,
+    MirrorOption,
+    PortableOption,
+    StoreOption,
+    TablesFromOption,
+    UpnpOption,
+)
+from dcnr.cli.parsing import PORT_MOST, parse_cache_limit, parse_hosts, parse_listen, parse_memory, parse_ports
 from dcnr.cli.show.output import command, say, warn
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
@@ -60,7 +68,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 @command
 @headings(
     {
-        "PNodes": "pnodes threads memory name portable",
+        "PNodes": "pnodes threads memory cache_limit name portable",
         "OpenAI-compatible API and dashboard": "http allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
@@ -76,6 +84,7 @@ def up(
             help="Memory for the model on each PNode, such as 2GiB. Default: all PNodes together offer what is available.",
         ),
     ] = None,
+    cache_limit: CacheLimitOption = None,
     name: Annotated[
         str,
         typer.Option(
@@ -172,6 +181,7 @@ def up(
         charter=charter,
         listen=listen,
         memory_bytes=memory_bytes,
+        cache_limit_bytes=None if cache_limit is None else parse_cache_limit(cache_limit),
         low_priority=True,
         name=name,
         pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",

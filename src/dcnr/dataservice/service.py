@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+import sys
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
@@ -34,7 +35,8 @@ from dcnr.session.dataset import (
     shard_key,
     tokenizer_key,
 )
-from dcnr.session.release import UPLOAD
+from dcnr.session.pieces import piece_in
+from dcnr.session.release import UPLOAD, weights_key
 from dcnr.trust.evidence import PREFIX, description_key
 
 MANIFESTS_KEPT = 64
@@ -107,16 +109,23 @@ class DataService:
     async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
         """Returns size and chunks of a state object (with its session's token), or of a shard, tokenizer or release weights (no token).
 
-        Raises :class:`CorruptObject` after the last chunk if the hash is wrong. With a ``start``, only the reader can check it.
+        Raises :class:`CorruptObject` after the last chunk if the hash is wrong. With a ``start``, and for a piece of a release's weights
+        (:mod:`dcnr.session.pieces`), only the reader can check it.
         """
+        if (piece := piece_in(key)) is not None:
+            return piece.size_bytes, self._rest(weights_key(piece.sha256), piece.offset + start, piece.end)
         sha256 = self._allowed(key, token, "read")
         return await self._store.size(key), self._rest(key, start) if start else self._chunks(key, sha256)
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
         """Returns the size and a presigned URL of an object, with the same token as :meth:`get_object`. The reader must check the hash.
 
-        Uploads are never presigned, because bytes with a wrong hash must be refused before anyone can read them (ADR 0011).
+        Uploads are never presigned, because bytes with a wrong hash must be refused before anyone can read them (ADR 0011). For a piece,
+        the URL is that of its whole object.
         """
+        if (piece := piece_in(key)) is not None:
+            url = await self._store.signed_get(weights_key(piece.sha256), self._limits.signed_ttl_s)
+            return None if url is None else (piece.size_bytes, url)
         self._allowed(key, token, "read")
         url = await self._store.signed_get(key, self._limits.signed_ttl_s)
         return None if url is None else (await self._store.size(key), url)
@@ -192,9 +201,10 @@ class DataService:
         if digest.hexdigest() != sha256:
             raise damaged(key, size)
 
-    async def _rest(self, key: str, start: int) -> AsyncGenerator[bytes, None]:
-        """Yields a store object's bytes from offset ``start`` in chunks, without verifying its hash."""
-        while chunk := await self._store.get(key, start, self._limits.object_chunk_bytes):
+    async def _rest(self, key: str, start: int, end: int = sys.maxsize) -> AsyncGenerator[bytes, None]:
+        """Yields a store object's bytes from offset ``start`` to ``end`` in chunks, without verifying its hash."""
+        step = self._limits.object_chunk_bytes
+        while start < end and (chunk := await self._store.get(key, start, min(step, end - start))):
             yield chunk
             start += len(chunk)
 

@@ -1,4 +1,5 @@
-"""The snapshot store of a PNode: holds replicas of other PNodes' peer snapshots, so that losing one PNode loses no state."""
+"""The snapshot store of a PNode: holds replicas of other PNodes' peer snapshots, so that losing one PNode loses no state. It also serves
+pieces of the PNode's weight cache."""
 
 from __future__ import annotations
 
@@ -6,6 +7,7 @@ import asyncio
 import hashlib
 import hmac
 import re
+import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any, BinaryIO, TypeVar
@@ -15,10 +17,13 @@ from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.runtime.ports import Home
+from dcnr.session.pieces import Piece, check_piece_token, piece_in
 
 _OBJECT = re.compile(r"sessions/([A-Za-z0-9_-]+)/objects/([0-9a-f]{64})\.safetensors")
 
 _TOKENS = 2
+_PIECE_BYTES_MOST = 32 << 20
+"""Largest piece that is served, because each request holds its piece in memory."""
 T = TypeVar("T")
 
 
@@ -28,6 +33,8 @@ class SnapshotStore:
     def __init__(self, home: Home, limits: Limits, pacer: Pacer | None = None, down: Pacer | None = None) -> None:
         """``pacer`` limits the rate at which peers read from this PNode, ``down`` the rate at which they write to it."""
         self._home = home
+        self.secret = secrets.token_bytes(32)
+        """Key of the tokens for pieces of the weight cache, which the PNode tells its orchestrators."""
         self._pacer = pacer or Pacer()
         self._down = down or Pacer()
         self._limits = limits
@@ -41,9 +48,14 @@ class SnapshotStore:
             self._tokens[session] = (*(t for t in before if t != token), token)[-_TOKENS:]
 
     async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
-        """Size of a state, and its chunks from ``start``. Raises :class:`Refused`, or :class:`NotFound` if it is missing or damaged."""
-        session, sha256 = self._allowed(key, token)
-        data = await asyncio.to_thread(self._find, session, sha256)
+        """Size of a state or piece, and its chunks from ``start``. Raises :class:`Refused`, or :class:`NotFound` if it is missing or damaged."""
+        if (piece := piece_in(key)) is None:
+            data = await asyncio.to_thread(self._find, *self._allowed(key, token))
+        else:
+            check_piece_token(self.secret, token, piece.sha256)
+            if piece.size_bytes > _PIECE_BYTES_MOST:
+                raise Refused(f"{key}: expected a piece of at most {_PIECE_BYTES_MOST} bytes")
+            data = await asyncio.to_thread(self._find_piece, piece)
         if data is None:
             raise NotFound(f"{key} is not stored here")
         return len(data), self._chunks(data, start)
@@ -53,6 +65,11 @@ class SnapshotStore:
         for read in (self._home.peer_snapshot, self._home.snapshot, self._home.retained):
             if (data := read(session, sha256)) is not None:
                 return data
+        return None
+
+    def _find_piece(self, piece: Piece) -> bytes | None:
+        with suppress(OSError):
+            return self._home.weights.read(piece)
         return None
 
     async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes, None]:
@@ -120,4 +137,7 @@ class WithholdingSnapshotStore(SnapshotStore):
     """Snapshot store of a PNode that misbehaves on purpose: it accepts snapshots, but never returns any."""
 
     def _find(self, session: SessionId, sha256: Sha256) -> None:
+        return None
+
+    def _find_piece(self, piece: Piece) -> None:
         return None

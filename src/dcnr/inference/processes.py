@@ -22,7 +22,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, Refused, Unavailable
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.validation import check
-from dcnr.machine import DrawAgain, DrawnAgain, Event, Serve, Served
+from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.protocol.messages import AnswerAudited, Ask, PartData, ServeModel, Signed, StateRef
 from dcnr.runtime import frames
 from dcnr.runtime.forks import ChildProcess
@@ -33,8 +33,6 @@ from dcnr.trust.responses import ANSWER, ResponseReceipt
 logger = logging.getLogger(__name__)
 
 PROGRAM = "dcnr.roles.serving"
-_FETCHED = 0.5
-"""A replica's loading progress after the download. Preparing the weights can take as long, and clients wait only during progress."""
 _End = DCNRError | None
 """The error that ends a response; ``None`` = it is complete."""
 
@@ -199,7 +197,7 @@ class ServingProcesses:
                     if reason := state.pop("failed", ""):
                         return str(reason)
                     if "prepared" in state:
-                        child.update(progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
+                        child.update(progress=FETCHED + (1 - FETCHED) * state["prepared"])
                         continue
                     child.context = min(state.pop("context", child.context), effect.context or sys.maxsize)
                     child.vocabulary = state.pop("vocabulary", child.vocabulary)
@@ -225,15 +223,13 @@ class ServingProcesses:
         whole, done = max(sum(state.size_bytes for state in states), 1), 0
         files: dict[str, str] = {}
         for state in states:
-            path = await asyncio.to_thread(self._home.weights, state.sha256)
+            path = await asyncio.to_thread(self._home.weights.verified, state.sha256)
             if path is None:
                 data = await self._download(child, state, peer, transfer)
-                path = await asyncio.to_thread(self._home.keep_weights, state.sha256, data)
+                path = await asyncio.to_thread(self._home.weights.keep, state.sha256, data)
             files[state.vnode] = path
             done += state.size_bytes
-            child.update(progress=_FETCHED * done / whole)
-        used = frozenset(Sha256(state.sha256) for each in self._running.values() for state in each.model.states)
-        await asyncio.to_thread(self._home.trim_weights, used, self._limits.serving_files_bytes)
+            child.update(progress=FETCHED * done / whole)
         return files
 
     @staticmethod

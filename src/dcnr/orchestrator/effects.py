@@ -144,7 +144,7 @@ class Effects:
 
     async def read(self, key: str) -> bytes | None:
         """Reads a store object, retrying while the store is unavailable. ``None`` = it does not exist."""
-        event = await self._from_store(lambda id: StoreGet(id=id, key=key))
+        event = await self.from_store(lambda id: StoreGet(id=id, key=key))
         data: bytes | None = event.data
         return data
 
@@ -158,12 +158,12 @@ class Effects:
         damaged: dict[str, str] = {}
         for key in keys:
             # Retry each object separately: with a store that fails one call in five, a call for many would rarely succeed.
-            damaged.update((await self._from_store(partial(_check, key))).damaged)
+            damaged.update((await self.from_store(partial(_check, key))).damaged)
         return damaged
 
     async def copied(self, pairs: tuple[tuple[str, str], ...]) -> Mapping[str, str]:
         """Copies (source, target) objects, retrying while the store is unavailable. Returns the unreadable keys with reasons."""
-        event = await self._from_store(lambda id: StoreCopy(id=id, pairs=pairs))
+        event = await self.from_store(lambda id: StoreCopy(id=id, pairs=pairs))
         damaged: Mapping[str, str] = event.damaged
         return damaged
 
@@ -182,7 +182,7 @@ class Effects:
 
     async def listed(self, prefix: str) -> tuple[str, ...]:
         """Lists the store keys that begin with ``prefix``, retrying while the store is unavailable."""
-        event = await self._from_store(lambda id: StoreList(id=id, prefix=prefix))
+        event = await self.from_store(lambda id: StoreList(id=id, prefix=prefix))
         keys: tuple[str, ...] = event.keys
         return keys
 
@@ -191,7 +191,8 @@ class Effects:
         event = await self.asked(lambda id: StoreList(id=id, prefix=prefix))
         return None if isinstance(event, StoreFailed) else event.keys
 
-    async def _from_store(self, make: Callable[[int], Effect]) -> Any:
+    async def from_store(self, make: Callable[[int], Effect]) -> Any:
+        """Emits the store effect ``make(id)`` until the store is available, and returns the event of its result."""
         while isinstance(event := await self.asked(make), StoreFailed):
             await self.pause(self.limits.store_retry_s)
         return event

@@ -74,7 +74,7 @@ class Homes:
         rest = set(objects)
         if rest:
             await self._releases.fresh()
-            rest -= self._releases.weights()
+            rest -= self._releases.weights().keys()
         owners = self._sessions.oldest_first() if rest else []
         for owner in reversed(owners):
             if rest and (manifest := owner.state.newest().manifest) is not None:

@@ -23,6 +23,7 @@ from dcnr.machine import (
     ObjectRefused,
     Persisted,
     PersistFailed,
+    PiecesHashed,
     Planned,
     Received,
     Release,
@@ -57,6 +58,7 @@ from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
+from dcnr.orchestrator.passing.tracker import WeightTracker
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.orchestrator.requests.clients import Clients
@@ -180,6 +182,7 @@ class OrchestratorMachine:
             admissions=self._admissions,
             operators=self._operators,
         )
+        self._tracker = WeightTracker(self._effects, self._clients.releases)
         self.relays = self._pnodes.relays
         self._started_at: Instant | None = None
         self._last_at = Instant(0.0)
@@ -211,9 +214,11 @@ class OrchestratorMachine:
                 self._followers.gone(id)
                 self._serving.gone(id)
                 self._models.gone(id)
-            case LinkUp():
+            case LinkUp(peer=peer):
+                self._tracker.forget(peer)
                 self._pnodes.link_up(event)
             case LinkDown(peer=peer):
+                self._tracker.forget(peer)
                 self._pnodes.link_down(peer)
             case Knocked():
                 self._pnodes.knocked(event)
@@ -222,7 +227,7 @@ class OrchestratorMachine:
                 effects.answer(id, event)
             case Planned(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
                 effects.answer(id, event)
-            case StoreChecked(id=id) | StoreListed(id=id) | StoredWeights(id=id):
+            case StoreChecked(id=id) | StoreListed(id=id) | StoredWeights(id=id) | PiecesHashed(id=id):
                 effects.answer(id, event)
             case Computed(task=id) | ComputeFailed(task=id):
                 effects.answer(id, event)
@@ -301,6 +306,9 @@ class OrchestratorMachine:
         self._pnodes.heard(peer, node, message)
         match message:
             case m.Heartbeat() | m.Leave() | m.FrameAck():
+                return
+            case m.CachedWeights() | m.PieceFetched():
+                self._tracker.heard(peer, message)
                 return
             case m.CommunityNews():
                 if self._admissions is not None:

@@ -107,8 +107,9 @@ class PNodes:
         effects.nodes[descriptor.peer].local = local
         if self._operators is not None:
             self._operators.registered(descriptor.peer)
+        interval_s = effects.limits.heartbeat_interval_s
         effects.respond(
-            request, m.Registered(descriptor=self._own, heartbeat_interval_s=self._effects.limits.heartbeat_interval_s)
+            request, m.Registered(descriptor=self._own, heartbeat_interval_s=interval_s, passes_weights=True)
         )
         if (early := self._early.pop(descriptor.peer, None)) is not None:
             self.link_up(early)

@@ -14,7 +14,7 @@ from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary
 from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.inference.replicas import LocalReplicas
+from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
 
 T = TypeVar("T")
@@ -27,12 +27,12 @@ class HomeCollector:
         self,
         hosts: Hosts,
         contributors: ContributorSessions,
-        servings: LocalReplicas,
+        weights: WeightCache,
         orchestrators: Callable[[], Collection[PeerId]],
         limits: Limits,
         out: list[Effect],
     ) -> None:
-        self._hosts, self._contributors, self._servings = hosts, contributors, servings
+        self._hosts, self._contributors, self._weights = hosts, contributors, weights
         self._orchestrators, self._limits, self._out = orchestrators, limits, out
         self._scan = HomeScanned()
         self._scan_at: Instant | None = Instant(0.0)
@@ -47,7 +47,7 @@ class HomeCollector:
     @property
     def problem(self) -> str:
         """Why the PNode's home folder cannot be written; '' = it can."""
-        return self._scan.problem
+        return self._scan.problem or self._weights.problem
 
     def time_passed(self, now: Instant) -> None:
         """Starts a scan of the home if one is due. Called at least with every heartbeat."""
@@ -65,6 +65,7 @@ class HomeCollector:
         for name in scan.sessions:
             if _is_transient(name) and not self._uses(name):
                 self._hosts.purge(name)
+        self._weights.scanned(now, scan.weights, self._uses)
         self._report(now)
 
     def _report(self, now: Instant) -> None:
@@ -113,9 +114,9 @@ class HomeCollector:
 
     def _unused_objects(self) -> list[Sha256]:
         """Returns the cached weights and dataset shards that are not in use. While any session is here, all shards count as used."""
-        served = self._servings.weights()
+        used = set(self._weights.in_use())
         shards = () if self._hosts or self._contributors else self._scan.shards
-        return [*(sha256 for sha256 in self._scan.weights if sha256 not in served), *shards]
+        return [*(sha256 for sha256 in self._scan.weights if sha256 not in used), *shards]
 
 
 def _is_transient(name: SessionId) -> bool:

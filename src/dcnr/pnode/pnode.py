@@ -41,6 +41,7 @@ from dcnr.machine import (
     TransferFailed,
     Upload,
     Uploaded,
+    WeightsReserved,
     WorkerActive,
 )
 from dcnr.membership.community import COMMUNITY, Community, remembered
@@ -63,13 +64,24 @@ from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.inputs import answer_to
 from dcnr.pnode.tasks import handles_of
+from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
 from dcnr.session.dataset import is_sha256
 
 _COMPLETE_EVERY = 20
 """Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""
-_FROM_ORCHESTRATORS = m.Exchange | m.RecallStates | m.Unneeded | m.NewAddresses | m.ServeModel | m.AuditAnswer | m.Drain
+_FROM_ORCHESTRATORS = (
+    m.Exchange
+    | m.RecallStates
+    | m.Unneeded
+    | m.NewAddresses
+    | m.ServeModel
+    | m.AuditAnswer
+    | m.Drain
+    | m.FetchPiece
+    | m.NotPassed
+)
 """Commands that are ignored unless a connected orchestrator sends them, also in a network without identities."""
 
 
@@ -92,11 +104,14 @@ class PNodeMachine:
         community: Community | None = None,
         presence: Presence | None = None,
         continuation: bytes | None = None,
+        secret: bytes = b"",
     ) -> None:
-        """``community`` is the community that the PNode has joined; ``None`` = a network without identities, and without ``presence``."""
+        """``community`` is the community that the PNode has joined; ``None`` = a network without identities, and without ``presence``.
+        ``secret`` is the key of the tokens with which other PNodes read pieces of releases here."""
         self.peer = peer
         self.incarnation = incarnation
         self.limits = limits
+        self.secret = secret
         self._out: list[Effect] = []
         self._now = Instant(0.0)
         self._handled_at: Instant | None = None
@@ -156,11 +171,21 @@ class PNodeMachine:
         self._hosts.contributors = self._contributors
         self._processes.users = self._hosts, self._contributors
         self._handover = Handover(self._hosts, self._links, limits, self._out, self._heartbeat)
+        self._weights: WeightCache = WeightCache(
+            peer=peer,
+            secret=secret,
+            user=self._user_of,
+            served=lambda: self._servings.weights(),
+            failed=self._transferred,
+            ids=ids,
+            limits=limits,
+            out=self._out,
+        )
         self._servings = LocalReplicas(
-            peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted
+            peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted, self._weights.need
         )
         self._home = HomeCollector(
-            self._hosts, self._contributors, self._servings, self._links.orchestrators, limits, self._out
+            self._hosts, self._contributors, self._weights, self._links.orchestrators, limits, self._out
         )
         self._remembered = b""
         self._gossip: Gossip | None = None
@@ -197,12 +222,15 @@ class PNodeMachine:
                 self._link_up(event)
             case LinkDown():
                 self._links.down(now, event)
+                self._weights.link_down(event.peer)
             case Computed() | ComputeFailed():
                 self._returned(event)
             case WorkerActive():
                 self._compute_queue.active(now)
             case HomeScanned():
                 self._home.scanned(now, event)
+            case WeightsReserved():
+                self._weights.reserved(now, event)
             case Persisted(key=key) | PersistFailed(key=key):
                 if key == FENCE:
                     self._fence.persisted(event.reason if isinstance(event, PersistFailed) else None)
@@ -227,6 +255,7 @@ class PNodeMachine:
         if self._gossip is not None and not self._handover.ended:
             self._gossip.time_passed(now)
         self._compute_queue.dispatch(now, self._hosts.values())
+        self._weights.advance()
         out, self._out[:] = list(self._out), []
         return out
 
@@ -370,6 +399,7 @@ class PNodeMachine:
                 self._quarantine = self._quarantine[0], self._now
             self._home.link_up(self._now)
             self._heartbeat(complete=True)
+            self._weights.link_up(event)
         self._contributors.link_up(event.peer)
         for host in self._hosts.values():
             neighbour = host.neighbours.get(event.peer)
@@ -391,7 +421,16 @@ class PNodeMachine:
         else:
             host.fail(event.vnode or job.vnode, job.step, job.microbatch, "compute", event.reason)
 
+    def _user_of(self, transfer: int) -> SessionId | None:
+        """Returns the session whose host or contributor waits for a transfer; ``None`` = none does."""
+        hosts = (session for session, host in self._hosts.items() if host.owns(transfer))
+        contributors = (session for session, each in self._contributors.items() if each.owns(transfer))
+        return next(hosts, None) or next(contributors, None)
+
     def _transferred(self, event: TransferEvent) -> None:
+        if self._weights.owns(event.id):
+            self._weights.transferred(event)
+            return
         host = next((host for host in self._hosts.values() if host.owns(event.id)), None)
         contributor = next((each for each in self._contributors.values() if each.owns(event.id)), None)
         if host is not None:
@@ -449,6 +488,10 @@ class PNodeMachine:
                     )
             case m.Unneeded():
                 self._home.unneeded(peer, message)
+            case m.FetchPiece():
+                self._weights.fetch(peer, message)
+            case m.NotPassed():
+                self._weights.not_passed(message)
             case m.CommunityNews():
                 self._community_changed(peer, message)
             case m.NewAddresses():

@@ -71,6 +71,8 @@ class Registered(Message):
     descriptor: Descriptor
     """Descriptor of the orchestrator."""
     heartbeat_interval_s: float
+    passes_weights: bool = False
+    """Whether the orchestrator understands :mod:`dcnr.protocol.passing`. An older one would close the link."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from dcnr.config import LIMITS
 from dcnr.membership.invite import Invite
 from dcnr.roles.volunteer import DashboardOptions
 
@@ -30,6 +31,8 @@ class PNodeOptions:
     """Highest port to try if the port of ``listen`` is in use."""
     memory_bytes: int | None = None
     """Memory that the PNode offers for VNodes; ``None`` = about half of what is available, or its share in a local network."""
+    cache_limit_bytes: int = LIMITS.weight_cache_bytes
+    """Disk space for the weights of releases that the PNode keeps between sessions. Weights in use are kept beyond it."""
     threads: int = 1
     portable: bool = False
     """Whether the PNode computes with the slower portable kernels, which give the same bits on CPUs of different types."""

@@ -60,6 +60,7 @@ from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.recipe import PORTABLE
+from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
 from dcnr.system.home import HomeFolder
@@ -116,6 +117,8 @@ class PNodeProcess:
     ) -> tuple[int, str]:
         """Listens on the first free address and runs until shutdown. Returns the exit code, and the reason if the process must restart."""
         options, folder, driver, pace = self.options, self.folder, self.driver, self.pace
+        folder.weights.limit_bytes = options.cache_limit_bytes
+        folder.weights.nearby = None if store is None else store.root / WEIGHTS
         servings = self._serving_processes()
         self.hub = hub = await listen_on(
             addresses,
@@ -163,6 +166,7 @@ class PNodeProcess:
                     servings=servings,
                     check_frame=machine.check_frame,
                     transfer=transfer,
+                    get_piece=service.get_piece,
                     admit=self.snapshots.admit,
                     return_memory=environment.return_freed_memory,
                     register=self._register,
@@ -226,6 +230,7 @@ class PNodeProcess:
             continuation=folder.load(CONTINUATION),
             limits=replace(LIMITS, task_hopeless_factor=LIMITS.task_hopeless_factor * hang_factor),
             seed=seed_of(folder),
+            secret=self.snapshots.secret,
             community=None if member is None else member.community,
             presence=None if member is None else presence(member.security, folder),
         )

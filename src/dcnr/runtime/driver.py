@@ -19,7 +19,16 @@ from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
 from dcnr.runtime.clients import PendingCalls
-from dcnr.runtime.ports import EventSink, Home, InferenceService, Links, ObjectTransfer, RefusalProbe, Store
+from dcnr.runtime.ports import (
+    EventSink,
+    Home,
+    InferenceService,
+    Links,
+    ObjectTransfer,
+    PieceReader,
+    RefusalProbe,
+    Store,
+)
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.store_effects import StoreEffects
 from dcnr.runtime.tensors import CountedTable
@@ -53,6 +62,7 @@ class Ports:
     """Hook that adds the process's resident memory to a reply, which a state machine cannot know."""
     # For PNodes.
     transfer: ObjectTransfer | None = None
+    get_piece: PieceReader | None = None
     return_memory: Callable[[], None] | None = None
     """Callback that returns freed memory to the operating system when a session has ended here."""
     admit: Callable[[SessionId, str], None] | None = None
@@ -84,6 +94,8 @@ class Driver:
         self.clients = PendingCalls(limits, self.post)
         self._orchestrators: dict[PeerId, str] = {}
         """The last known address of each orchestrator that this process has registered at or had a connection to."""
+        self._passing: dict[PeerId, bool] = {}
+        """Each orchestrator's ``Registered.passes_weights``."""
         self._linked: dict[PeerId, e.LinkUp] = {}
         self._dialing: dict[PeerId, list[tuple[PeerId, str]]] = {}
         """Per orchestrator being connected to, the (peer id, address) of each ``Dial`` effect that waits for the outcome; the id may be ''."""
@@ -103,7 +115,7 @@ class Driver:
         # One thread keeps writes in order. It is not that of snapshots, so that a fence never waits for one.
         self._fences = concurrent.futures.ThreadPoolExecutor(1, "fences")
         self._transfers = Transfers(
-            ports.home, ports.transfer, ports.return_memory, self.table, self._limits, self.post
+            ports.home, ports.transfer, ports.return_memory, self.table, self._limits, self.post, ports.get_piece
         )
         self._store = None if ports.store is None else StoreEffects(ports.store, self._limits, self.post)
         try:
@@ -194,7 +206,14 @@ class Driver:
 
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
         registered = role != "orchestrator" or peer in self._dialing
-        up = e.LinkUp(peer=peer, incarnation=incarnation, role=role, address=address, registered=registered)
+        up = e.LinkUp(
+            peer=peer,
+            incarnation=incarnation,
+            role=role,
+            address=address,
+            registered=registered,
+            passes_weights=self._passing.get(peer, False),
+        )
         self._linked[peer] = up
         if role == "orchestrator":
             self._orchestrators[peer] = address
@@ -261,11 +280,18 @@ class Driver:
                 assert self._exit is not None
                 if not self._exit.done():
                     self._exit.set_result(effect)
-            case e.Download() | e.Keep() | e.Fetch(ref=RowsRef()) | e.FetchRetained():
+            case (
+                e.Download()
+                | e.Keep()
+                | e.Fetch(ref=RowsRef())
+                | e.FetchRetained()
+                | e.ReserveWeights()
+                | e.InstallWeights()
+            ):
                 self._start(self._transfers.perform(effect), effect)
             case e.Fetch(id=id, ref=tuple() as values):
                 self._transfers.fetch_inline(id, values)
-            case e.Upload(id=id) | e.Obtain(id=id):
+            case e.Upload(id=id) | e.Obtain(id=id) | e.GetPiece(id=id):
                 self._transfers.stoppable[id] = self._start(self._transfers.perform(effect), effect)
             case e.StopUpload(id=id):
                 self._transfers.stop_transfer(id)
@@ -296,7 +322,15 @@ class Driver:
                 self._start(self._servings.draw_again(effect, self.post), effect)
             case e.StopServing(serving=serving, patience_s=patience_s):
                 self._servings.stop(serving, patience_s)
-            case e.StoreCreate() | e.StoreGet() | e.StoreList() | e.StoreCheck() | e.StoreCopy() | e.StoreWeights():
+            case (
+                e.StoreCreate()
+                | e.StoreGet()
+                | e.StoreList()
+                | e.StoreCheck()
+                | e.StoreCopy()
+                | e.StoreWeights()
+                | e.StoreHashPieces()
+            ):
                 self._start(self._store_effects.ask(effect), effect)
             case e.StoreDelete(keys=keys):
                 self._start(self._store_effects.delete(keys), effect)
@@ -342,17 +376,20 @@ class Driver:
         reason = "no address"
         for address in addresses:
             try:
-                orchestrator = (await register(address)).descriptor.peer
+                reply = await register(address)
             except DCNRError as error:
                 reason = str(error) if address in str(error) else f"{address}: {error}"
                 continue
-            self._orchestrators[orchestrator] = address
+            orchestrator = reply.descriptor.peer
+            self._orchestrators[orchestrator], self._passing[orchestrator] = address, reply.passes_weights
             if peer not in ("", orchestrator):
                 reason = f"{address} is now orchestrator {orchestrator}"
                 self.post(e.LinkDown(peer=peer, reason=reason))
             elif orchestrator in self._linked:
                 # The link to this orchestrator is already open; every attempt must end in LinkUp or LinkDown.
-                up = self._linked[orchestrator] = replace(self._linked[orchestrator], address=address, registered=True)
+                up = self._linked[orchestrator] = replace(
+                    self._linked[orchestrator], address=address, registered=True, passes_weights=reply.passes_weights
+                )
                 self.joined.set()
                 self.post(up)
                 return

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Protocol
@@ -11,6 +11,7 @@ from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 from dcnr.session.dataset import Column, Manifest
+from dcnr.session.pieces import Piece
 
 
 class TensorBackend(Protocol):
@@ -109,6 +110,32 @@ class ObjectTransfer(Protocol):
         """Upload an object. ``address``: of another PNode, which is only retried after progress."""
 
 
+class WeightFiles(Protocol):
+    """The files of a PNode's weight cache. Calls block, and raise ``OSError``."""
+
+    def verified(self, sha256: Sha256) -> str | None:
+        """Returns the path of an object; ``None`` if it is missing or its hash is wrong (then it is deleted)."""
+
+    def keep(self, sha256: Sha256, data: Content) -> str:
+        """Add a whole object. Returns its path."""
+
+    def write(self, piece: Piece, data: bytes) -> None:
+        """Write a verified piece of an object. Others can read it at once."""
+
+    def read(self, piece: Piece) -> bytes | None:
+        """Read a piece for another PNode, which checks its hash; ``None`` if it is missing."""
+
+    def install(self, sha256: Sha256) -> None:
+        """Make the pieces of an object a whole object. Raises :class:`~dcnr.errors.CorruptObject` if they do not have its hash."""
+
+    def reserve(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> tuple[tuple[Sha256, ...], str]:
+        """Perform :class:`~dcnr.machine.ReserveWeights`. Returns the objects and the problem of its event, and raises nothing."""
+
+
+PieceReader = Callable[[PeerId, Piece, Sha256, str, str], Awaitable[bytes]]
+"""Function of (peer, piece, the piece's hash, token, address) that downloads a piece, like :meth:`ObjectTransfer.get_object`."""
+
+
 class Home(Protocol):
     """The home folder of a process: identity, boot counter, fences and snapshots. Calls block, so the driver uses a thread."""
 
@@ -154,16 +181,10 @@ class Home(Protocol):
         """List what the home holds for sessions and models. Raises nothing."""
 
     def evict(self, objects: Sequence[Sha256]) -> None:
-        """Delete these cached inference weights and dataset shards from the home."""
+        """Delete these cached weights and dataset shards from the home."""
 
-    def weights(self, sha256: Sha256) -> str | None:
-        """Returns the path of a cached weights file for inference; ``None`` if it is missing or its hash is wrong."""
-
-    def keep_weights(self, sha256: Sha256, data: Content) -> str:
-        """Add a weights file to the cache. Returns its path."""
-
-    def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
-        """Evict the least recently used weights files, except ``keep``, until the others have at most ``most_bytes``."""
+    @property
+    def weights(self) -> WeightFiles: ...
 
 
 class Objects(Protocol):

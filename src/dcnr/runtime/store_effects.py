@@ -14,6 +14,7 @@ from dcnr.ids import Sha256
 from dcnr.machine import (
     Event,
     HintWritten,
+    PiecesHashed,
     StoreCheck,
     StoreChecked,
     StoreCopy,
@@ -23,18 +24,20 @@ from dcnr.machine import (
     StoreFailed,
     StoreGet,
     StoreGot,
+    StoreHashPieces,
     StoreList,
     StoreListed,
     StoreTaken,
     StoreWeights,
 )
 from dcnr.runtime.ports import Store
+from dcnr.session.pieces import cut
 from dcnr.session.release import weights_key
 from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 logger = logging.getLogger(__name__)
 
-StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
+StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights | StoreHashPieces
 
 
 class StoreEffects:
@@ -72,6 +75,11 @@ class StoreEffects:
                 return StoreChecked(id=id, damaged=await _damaged(self._check, ((key,) for key in keys)))
             case StoreCopy(pairs=pairs):
                 return StoreChecked(id=id, damaged=await _damaged(self._copy, pairs))
+            case StoreHashPieces():
+                try:
+                    return PiecesHashed(id=id, digests=await self._hash_pieces(effect))
+                except (NotFound, CorruptObject):
+                    return PiecesHashed(id=id, digests=())
             case StoreWeights(source=source):
                 try:
                     sha256, size = await self._copy_weights(source)
@@ -121,6 +129,18 @@ class StoreEffects:
         with contextlib.suppress(AlreadyExists):
             await self._store.create_from(weights_key(sha256), copy(), sha256)
         return sha256, len(opening) + size - start
+
+    async def _hash_pieces(self, effect: StoreHashPieces) -> tuple[Sha256, ...]:
+        key, whole, digests = weights_key(effect.sha256), hashlib.sha256(), []
+        for piece in cut(effect.sha256, effect.size_bytes, effect.piece_bytes):
+            data = await self._store.get(key, piece.offset, piece.size_bytes)
+            own, _ = await asyncio.gather(
+                asyncio.to_thread(hashlib.sha256, data), asyncio.to_thread(whole.update, data)
+            )
+            digests.append(Sha256(own.hexdigest()))
+        if whole.hexdigest() != effect.sha256:
+            raise CorruptObject(f"{key} is damaged")
+        return tuple(digests)
 
     async def _pieces(self, key: str, start: int = 0) -> AsyncGenerator[bytes, None]:
         while piece := await self._store.get(key, start, self._limits.chunk_bytes):

@@ -179,6 +179,7 @@ class LocalNetwork:
         charter: Path | None = None,
         listen: str = "127.0.0.1:0",
         memory_bytes: int | None = None,
+        cache_limit_bytes: int | None = None,
         pnode_listen: str | None = "127.0.0.1:0",
         cuttable: bool = False,
         upnp: bool = False,
@@ -206,6 +207,7 @@ class LocalNetwork:
         self._invite = self._untrusted_invite = ""
         """Invites with which the PNodes join a community: the first for trusted PNodes, the second for untrusted ones."""
         self._memory_bytes = memory_bytes
+        self._cache_limit = [] if cache_limit_bytes is None else ["--cache-limit", str(cache_limit_bytes)]
         self._pnode_listen = pnode_listen
         self._cuttable = cuttable
         self._mirror = [] if mirror is None else ["--mirror", mirror]
@@ -419,7 +421,7 @@ class LocalNetwork:
         arguments = ["pnode", *bootstrap, "--threads", str(self._threads)]
         if kind := self._untrusted.get(number):
             arguments += ["--misbehave", kind]
-        arguments += self._low_priority
+        arguments += self._low_priority + self._cache_limit
         machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
         if pnode_name := machine and f"{machine}-{self._first_number + number}":
             arguments.append(f"--name={pnode_name}")

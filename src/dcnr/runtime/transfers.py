@@ -23,22 +23,29 @@ from dcnr.machine import (
     Fetch,
     Fetched,
     FetchRetained,
+    GetPiece,
+    InstallWeights,
     Keep,
     Kept,
     Obtain,
+    ReserveWeights,
     TensorRef,
     TransferFailed,
     Upload,
     Uploaded,
+    WeightsReserved,
 )
 from dcnr.protocol.messages import InlineTensor, RowsRef
 from dcnr.runtime.durable import pieces
-from dcnr.runtime.ports import Content, Home, ObjectTransfer
+from dcnr.runtime.ports import Content, Home, ObjectTransfer, PieceReader
 from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable, trimmed_to
+from dcnr.session.pieces import Piece
 
 logger = logging.getLogger(__name__)
+
+TransferEffect = Download | Obtain | Keep | Upload | Fetch | FetchRetained | ReserveWeights | GetPiece | InstallWeights
 
 
 class Transfers:
@@ -52,10 +59,11 @@ class Transfers:
         table: CountedTable,
         limits: Limits,
         post: Callable[[Event], None],
+        get_piece: PieceReader | None = None,
     ) -> None:
         """Set up the transfers. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` runs when a session ends."""
         self._home = home
-        self._service = service
+        self._service, self._get_piece = service, get_piece
         self._return_memory = return_memory
         self._table = table
         self._post = post
@@ -65,14 +73,14 @@ class Transfers:
         self._prefetcher = RowPrefetcher(table, limits)
         self.retainer = Retainer(home, table, limits)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
-        """Running ``Upload`` and ``Obtain`` tasks, which can be canceled, by the id of their effect."""
+        """Running ``Upload``, ``Obtain`` and ``GetPiece`` tasks, which can be canceled, by the id of their effect."""
 
     def stop(self) -> None:
         """Stop the writer threads. Call it when no tensor is used any more."""
         self._thread.shutdown(wait=True, cancel_futures=True)
         self.retainer.stop()
 
-    async def perform(self, effect: Download | Obtain | Keep | Upload | Fetch | FetchRetained) -> None:
+    async def perform(self, effect: TransferEffect) -> None:
         try:
             event = await self._outcome(effect)
         except (DCNRError, OSError) as error:
@@ -80,12 +88,22 @@ class Transfers:
         self.stoppable.pop(effect.id, None)
         self._post(event)
 
-    async def _outcome(self, effect: Download | Obtain | Keep | Upload | Fetch | FetchRetained) -> Event:
+    async def _outcome(self, effect: TransferEffect) -> Event:
         match effect:
             case Download():
                 return await self._download(effect)
             case Obtain():
                 return await self._obtain(effect)
+            case ReserveWeights(id=id, wanted=wanted, keep=keep):
+                objects, problem = await self._loop.run_in_executor(
+                    self._thread, self._home.weights.reserve, wanted, keep
+                )
+                return WeightsReserved(id=id, objects=objects, problem=problem)
+            case GetPiece():
+                return await self._piece(effect)
+            case InstallWeights(id=id, sha256=sha256):
+                await self._loop.run_in_executor(self._thread, self._home.weights.install, sha256)
+                return Kept(id=id, sha256=sha256, size_bytes=0)
             case Keep():
                 sha256, size_bytes = await self._loop.run_in_executor(self._thread, self._keep, effect)
                 return Kept(id=effect.id, sha256=sha256, size_bytes=size_bytes)
@@ -112,16 +130,23 @@ class Transfers:
             data = await self._get(effect)
             if effect.cached:
                 with suppress(OSError):  # The caller only needs the bytes, and the next scan reports a full disk.
-                    await self._loop.run_in_executor(self._thread, self._home.keep_weights, effect.sha256, data)
+                    await self._loop.run_in_executor(self._thread, self._home.weights.keep, effect.sha256, data)
         return Downloaded(id=effect.id, handle=self._table.put(data), local=local)
 
     async def _obtain(self, effect: Obtain) -> Event:
         home, session = self._home, effect.session
-        find = home.weights if effect.cached else partial(self._read_local, session)
-        keep = home.keep_weights if effect.cached else partial(home.keep_snapshot, session)
+        find = home.weights.verified if effect.cached else partial(self._read_local, session)
+        keep = home.weights.keep if effect.cached else partial(home.keep_snapshot, session)
         # In the thread that also deletes objects, so that one that is found here stays.
         if await self._loop.run_in_executor(self._thread, find, effect.sha256) is None:
             await self._loop.run_in_executor(self._thread, keep, effect.sha256, await self._get(effect))
+        return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+
+    async def _piece(self, effect: GetPiece) -> Event:
+        assert self._get_piece is not None
+        piece = Piece(sha256=effect.sha256, offset=effect.offset, size_bytes=effect.size_bytes)
+        data = await self._get_piece(effect.peer, piece, effect.digest, effect.token, effect.address)
+        await self._loop.run_in_executor(self._thread, self._home.weights.write, piece, data)
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
     async def _get(self, effect: Download | Obtain) -> bytes:

@@ -16,7 +16,7 @@
     guarded/<session>/<sha256>.safetensors     peer snapshots: replicas of the states of other PNodes
     retained/<session>/<step>/<sha256>         received tensors, kept for auditors; emptied at each start
     sockets/<number>                           local ends of tunnels to peers behind relays; emptied at each start
-    serving/<sha256>.safetensors               cached weights of served models
+    serving/<sha256>.safetensors               the weight cache: releases and served checkpoints (:mod:`dcnr.system.weight_files`)
     tables/<sha256>                            cached shards of remote tables
 
 :mod:`dcnr.pnode.home` decides what is deleted. Temporary files of a killed process are deleted at the next start.
@@ -45,6 +45,7 @@ from dcnr.membership.identity import PEER_CHARACTERS, peer_of
 from dcnr.runtime.durable import pieces, replace_durably, replacing
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
+from dcnr.system.weight_files import WeightFiles
 
 if TYPE_CHECKING:
     from dcnr.membership.community import SavedCommunity
@@ -80,6 +81,7 @@ class HomeFolder:
     def __init__(self, path: Path, retained_most: int = LIMITS.retained_bytes) -> None:
         """Open and lock the folder. ``retained_most``: quota per session, in bytes, for received tensors that are kept for auditors."""
         self.path = path
+        self.weights = WeightFiles(path / "serving")
         self._retained_most = retained_most
         self._retained_bytes: Counter[SessionId] = Counter()
         self._unwritable = False
@@ -210,40 +212,16 @@ class HomeFolder:
             shutil.rmtree(folder, ignore_errors=True)
             del self._retained_bytes[session]
 
-    def weights(self, sha256: Sha256) -> str | None:
-        path = _object(self.path / "serving", sha256)
-        try:
-            with path.open("rb") as file:
-                actual = hashlib.file_digest(file, "sha256").hexdigest()
-            if actual == sha256:
-                os.utime(path)  # Mark it as recently used.
-                return str(path)
-        except FileNotFoundError:
-            return None
-        path.unlink(missing_ok=True)
-        return None
-
-    def keep_weights(self, sha256: Sha256, data: Content) -> str:
-        path = _object(self.path / "serving", sha256)
-        _write(path, data)
-        return str(path)
-
-    def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
-        names = {_object(self.path, sha256).name for sha256 in keep}
-        files = [(path, path.stat()) for path in (self.path / "serving").glob("*") if path.name not in names]
-        size = 0
-        for path, stat in sorted(files, key=lambda each: -each[1].st_mtime):
-            size += stat.st_size
-            if size > most_bytes:
-                path.unlink(missing_ok=True)
-
     def scan(self) -> HomeScanned:
         ages_s: dict[SessionId, float] = {}
         for folder in session_folders(self.path):
             with suppress(OSError):  # It has just been deleted.
                 session, age_s = SessionId(folder.name), time.time() - folder.stat().st_mtime
                 ages_s[session] = min(age_s, ages_s.get(session, age_s))
-        weights, shards = (tuple(Sha256(file.stem) for file in cached_files(self.path / kind)) for kind in CACHES)
+        weights, shards = (
+            tuple(Sha256(file.stem) for file in cached_files(self.path / kind) if file.suffix != ".part")
+            for kind in CACHES
+        )
         return HomeScanned(sessions=ages_s, weights=weights, shards=shards, problem=self._problem())
 
     def _problem(self) -> str:

@@ -52,7 +52,7 @@ def remove_leftovers(home: Path) -> None:
     for folder, pattern in (
         *((home, TEMPORARY.format(name)) for name in (*OWN_NAMES, "fence.json", "community.json")),
         *((folder, TEMPORARY.format(f"{sha256}*")) for folder in (*sessions, home / "serving")),
-        (home / "tables", f"{sha256}.part"),
+        *((home / kind, f"{sha256}.part") for kind in CACHES),
     ):
         for file in folder.glob(pattern):
             with suppress(OSError):

@@ -19,7 +19,7 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Columns, DataService, Store, TransferEffect
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.flow import Asked
-from dcnr.machine import Upload
+from dcnr.machine import GetPiece, Upload
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,9 +136,10 @@ class ThrottledDataService(DataService):
         uploads = isinstance(effect, Upload)
         if source.machine is None or sink.machine is None:
             return False
-        if uploads and (source.name, source.life, effect.id) not in self._uploads:
+        caller = source if uploads else sink
+        if isinstance(effect, Upload | GetPiece) and (caller.name, caller.life, effect.id) not in self._uploads:
             return False  # It was stopped on its way here.
-        key = (source if uploads else sink).name, effect.id
+        key = caller.name, effect.id
 
         def begin(then: Callable[[bool], None]) -> None:
             self._open[key] = ObjectTransfer(

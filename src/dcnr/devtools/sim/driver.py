@@ -15,6 +15,7 @@ from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.timeline import Timeline
+from dcnr.devtools.sim.weight_cache import WeightCaches
 from dcnr.ids import Incarnation, SessionId, Sha256
 from dcnr.pnode.fence import FENCE
 from dcnr.protocol.messages import Refusal
@@ -43,6 +44,7 @@ class Driver(Timeline):
         self.network = Network(self, latency_us)
         self.store = Store(self, store_delay_us, store_quirks, seed)
         self._store_effects = StoreEffects(self, self.store)
+        self.weight_caches = WeightCaches(self)
 
     # --- lives ---------------------------------------------------------------------------------------------
 
@@ -62,6 +64,7 @@ class Driver(Timeline):
         process.links.clear()
         process.requests.clear()
         process.admitted.clear()
+        process.pieces.clear()
         process.timer_us = None
         self.line(process, f"starts as boot {process.boot}")
         process.machine = process.build(
@@ -156,6 +159,15 @@ class Driver(Timeline):
                 self.data.download(process, effect)
             case e.Obtain():
                 self.data.obtain(process, effect)
+            case e.ReserveWeights():
+                self.weight_caches.reserve(process, effect)
+            case e.GetPiece():
+                self.weight_caches.get(process, effect, self.data)
+            case e.InstallWeights():
+                self.weight_caches.install(process, effect)
+            case e.Evict(objects=objects):
+                for sha256 in objects:
+                    process.weights.pop(sha256, None)
             case e.Upload():
                 self.data.upload(process, effect)
             case e.StopUpload(id=id):
@@ -172,7 +184,15 @@ class Driver(Timeline):
                 before = process.admitted.pop(session, ())
                 if token:  # Like the real snapshot store, also accept the previous token.
                     process.admitted[session] = (*(t for t in before if t != token), token)[-2:]
-            case e.StoreCreate() | e.StoreGet() | e.StoreList() | e.StoreCheck() | e.StoreCopy() | e.StoreWeights():
+            case (
+                e.StoreCreate()
+                | e.StoreGet()
+                | e.StoreList()
+                | e.StoreCheck()
+                | e.StoreCopy()
+                | e.StoreWeights()
+                | e.StoreHashPieces()
+            ):
                 self._store_effects.perform(process, effect)
             case e.StoreDelete(keys=keys):
                 self.store.delete(process, keys)
@@ -224,8 +244,8 @@ class Driver(Timeline):
 
 
 def _scanned(process: Process) -> e.HomeScanned:
-    """Report the sessions that have files in a PNode's home. Simulated homes cache nothing, and their files never age."""
+    """Report the sessions that have files in a PNode's home. Simulated files never age."""
     names = {session for session, _ in (*process.snapshots, *process.guarded)}
     names.update(session for session, steps in process.retained.items() if steps)
     problem = "the disk of its home folder is full" if process.full else ""
-    return e.HomeScanned(sessions=dict.fromkeys(sorted(names), 0.0), problem=problem)
+    return e.HomeScanned(sessions=dict.fromkeys(sorted(names), 0.0), weights=tuple(process.weights), problem=problem)

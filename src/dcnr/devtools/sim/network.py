@@ -222,7 +222,7 @@ class Network:
                 answered[0] = True
                 fail("no answer to Register", 0)
 
-        world.request(target, message, reply, local=True)
+        world.request(target, message, reply, local=process.local)
         world.after(3_000_000, timed_out)
 
     def _open(self, dialler: Process, life: int, acceptor: Process, acceptor_life: int, fail: Any) -> None:
@@ -284,7 +284,13 @@ class Network:
     def _up(self, process: Process, link: Link, other: Process, life: int) -> None:
         self._world.deliver(
             process,
-            LinkUp(peer=other.peer, incarnation=other.incarnations[life], role=other.role, address=other.address),
+            LinkUp(
+                peer=other.peer,
+                incarnation=other.incarnations[life],
+                role=other.role,
+                address=other.address,
+                passes_weights=other.role == "orchestrator",
+            ),
         )
 
     # --- closing -------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.pnode.tasks import Task
 from dcnr.protocol.messages import Capabilities, Descriptor, ServeModel
 from dcnr.session.lineage import Lineage
+from dcnr.session.pieces import Piece
 
 Reply = Callable[[Any, bool], None]
 """Callback that receives a reply to a call, and whether it is the last one."""
@@ -60,6 +61,8 @@ class Process:
     address: str
     capabilities: Capabilities
     build: Callable[[StartArguments], Any]
+    local: bool = True
+    """Whether the PNode registers over loopback, as one on the orchestrator's machine does."""
     speed: float
     """Factor by which this simulated PNode's compute times are multiplied; larger is slower."""
     home: dict[str, bytes] = field(default_factory=dict)
@@ -68,6 +71,8 @@ class Process:
     """The snapshot store: states that this PNode keeps as replica holder for others."""
     weights: dict[Sha256, bytes] = field(default_factory=dict)
     """The weight cache, the least recently used object first."""
+    pieces: dict[Sha256, dict[Piece, bytes]] = field(default_factory=dict)
+    """The pieces that have arrived of each incomplete object of the weight cache."""
     retained: dict[SessionId, dict[int, dict[Sha256, Any]]] = field(default_factory=dict)
     """Received tensors that are retained for audits, by session and step."""
     admitted: dict[SessionId, tuple[str, ...]] = field(default_factory=dict)

@@ -419,6 +419,7 @@ def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, mem
             continuation=process.home.get(CONTINUATION),
             limits=plan.limits,
             seed=start.seed,
+            secret=start.secret,
             **(community.member(start) if plan.community else {}),
         )
 

@@ -25,12 +25,13 @@ from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
 from dcnr.protocol.messages import RowsRef
 from dcnr.session.log import object_key
+from dcnr.session.pieces import Piece, cut, piece_token
 from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
 Callback = Callable[[Any], None]
-StoreCall = e.StoreCreate | e.StoreGet | e.StoreList | e.StoreCheck | e.StoreCopy | e.StoreWeights
-TransferEffect = e.Download | e.Obtain | e.Upload
+StoreCall = e.StoreCreate | e.StoreGet | e.StoreList | e.StoreCheck | e.StoreCopy | e.StoreWeights | e.StoreHashPieces
+TransferEffect = e.Download | e.Obtain | e.Upload | e.GetPiece
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
 """Shape of one example and dtype, for each column of a dataset."""
 
@@ -271,6 +272,11 @@ class StoreEffects:
                         damaged[source] = "missing"
                     else:
                         await self._created(process, target, result)
+            case e.StoreHashPieces(sha256=sha256):
+                result = await self._read(process, weights_key(sha256))
+                intact = result is not None and hashlib.sha256(result).hexdigest() == sha256
+                pieces = cut(sha256, effect.size_bytes, effect.piece_bytes) if intact else ()
+                return e.PiecesHashed(id=id, digests=(sha256,) * len(pieces))
             case e.StoreWeights(source=source):
                 result = await self._read(process, source)
                 if result is None:
@@ -327,7 +333,7 @@ class DataService:
         self._on_kept = on_kept
         self._flows = Flows()
         self._uploads: set[tuple[str, int, int]] = set()
-        """Uploads in progress, as (process name, restart counter, id of the effect). Removing one cancels it."""
+        """Uploads and downloads of pieces in progress, as (process name, restart counter, id of the effect). Removing one cancels it."""
 
     def _call(
         self,
@@ -505,15 +511,53 @@ class DataService:
             return True
 
         def end(outcome: Any) -> e.Event:
-            self._uploads.remove(upload)
             return e.TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else e.Uploaded(id=id)
 
-        def active() -> bool:
-            return upload in self._uploads
+        self._stoppable_call(process, effect, serve, end)
 
-        upload = process.name, process.life, id
-        self._uploads.add(upload)
-        self._call(process, effect.peer, serve, end, once=bool(effect.address), active=active)
+    def get_piece(
+        self,
+        process: Process,
+        effect: e.GetPiece,
+        piece: Piece,
+        sent: Callable[[Process], None],
+        end: Callable[[Any], e.Event],
+    ) -> None:
+        """Download a piece, which carries the bytes of its whole object here. ``sent`` is called with the source that has uploaded it."""
+
+        async def serve(service: Process) -> Any:
+            if not effect.address:
+                data: Any = await Asked(lambda then: self._store.get(service, weights_key(piece.sha256), then))
+                if isinstance(data, str):
+                    return TransientFailure(data)
+            elif effect.token != piece_token(service.machine.secret, piece.sha256):
+                return "the token gives no access"
+            else:
+                data = service.weights.get(piece.sha256) or service.pieces.get(piece.sha256, {}).get(piece)
+            if data is None or service.misbehave == WITHHELD:
+                return "it is not stored here"
+            if not await self._carry(service, process, effect, data):
+                return _BROKEN
+            sent(service)
+            intact = hashlib.sha256(data).hexdigest() == piece.sha256 and service.misbehave != MISLABELLED
+            return data if intact else "the hash of its bytes is wrong"
+
+        self._stoppable_call(process, effect, serve, end)
+
+    def _stoppable_call(
+        self,
+        process: Process,
+        effect: e.Upload | e.GetPiece,
+        serve: Callable[[Process], Flow[Any]],
+        end: Callable[[Any], e.Event],
+    ) -> None:
+        def ended(outcome: Any) -> e.Event:
+            self._uploads.remove(call)
+            return end(outcome)
+
+        call = process.name, process.life, effect.id
+        self._uploads.add(call)
+        self._call(process, effect.peer, serve, ended, once=bool(effect.address), active=lambda: call in self._uploads)
 
     def stop_upload(self, process: Process, id: int) -> None:
         upload = process.name, process.life, id

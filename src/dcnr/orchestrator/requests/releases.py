@@ -121,9 +121,9 @@ class StoredReleases:
         except UnknownName:
             return None
 
-    def weights(self) -> set[Sha256]:
-        """Hashes of the weight objects of all releases."""
-        return {one.sha256 for release in self._all.values() for one in release.weights.values()}
+    def weights(self) -> dict[Sha256, int]:
+        """Sizes of the weight objects of all releases, by hash."""
+        return {one.sha256: one.size_bytes for release in self._all.values() for one in release.weights.values()}
 
     def names_of(self, network: str) -> list[str]:
         """Names of a model's releases, oldest first."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
+from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import declared_length, max_context, memory
@@ -18,6 +18,7 @@ from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import LinkManager
+from dcnr.pnode.weight_cache import Need
 from dcnr.protocol import messages as m
 
 _NOT_NEEDED = "no orchestrator needs it any more"
@@ -40,6 +41,8 @@ class _LocalReplica:
     """The orchestrator from which the weights are downloaded."""
     read: str = ""
     """Newest access token for downloading the weights."""
+    started: bool = False
+    """Whether the serving process was started. Before that, the replica waits for its weights."""
     ending: str = ""
     """The reason why the replica accepts no new requests; '' = it does."""
     restarts: int = 0
@@ -52,7 +55,8 @@ class _LocalReplica:
 
 
 class LocalReplicas:
-    """The state machine of a PNode's replicas. ``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
+    """The state machine of a PNode's replicas. ``announce`` tells the orchestrators of a change, and ``need`` asks the weight cache for
+    objects. Effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -63,8 +67,9 @@ class LocalReplicas:
         out: list[Effect],
         announce: Callable[[], None],
         restarted: Restarted,
+        need: Callable[[Need], None],
     ) -> None:
-        self._peer, self._links, self._restarted = peer, links, restarted
+        self._peer, self._links, self._restarted, self._need = peer, links, restarted, need
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
         self._models: dict[str, _LocalReplica] = {}
 
@@ -169,12 +174,28 @@ class LocalReplicas:
 
     def _start(self, peer: PeerId, model: _LocalReplica) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
-        model.permitted, model.source = None, peer
-        hosts = [part.host.peer for part in model.message.parts]
-        part = hosts.index(self._peer) if hosts else 0
-        self._out.append(
-            Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part, context=model.context)
-        )
+        model.permitted, model.source, model.started = None, peer, False
+        serving = model.message.serving
+
+        def wanted() -> bool:
+            return self._models.get(serving) is model and model.source == peer and not (model.started or model.failed)
+
+        def progress(share: float) -> None:
+            model.status = replace(model.status, progress=FETCHED * share)
+
+        def then(problem: str) -> None:
+            if problem:
+                self.served(Served(serving=serving, state="failed", reason=problem))
+                return
+            model.started = True
+            hosts = [part.host.peer for part in model.message.parts]
+            part = hosts.index(self._peer) if hosts else 0
+            self._out.append(
+                Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part, context=model.context)
+            )
+
+        objects = {state.sha256: state.size_bytes for state in model.message.states}
+        self._need(Need(peer=peer, objects=objects, wanted=wanted, then=then, progress=progress))
 
     # --- serving processes -------------------------------------------------------------------------------------
 
@@ -182,6 +203,7 @@ class LocalReplicas:
         model = self._models[event.serving]
         before, model.status = model.status, event
         if event.state == before.state:
+            model.status = replace(event, progress=max(event.progress, before.progress))
             return
         if event.state == "ready":
             model.tokens_per_s = event.tokens_per_s
@@ -230,6 +252,12 @@ class LocalReplicas:
                     del self._models[serving]
                 continue
             if model.ending:
+                continue
+            if not model.started:
+                if ending:
+                    self.served(Served(serving=serving, state="ended"))
+                elif model.source not in model.leases:  # Another orchestrator must order the rest of the weights.
+                    self._start(next(iter(model.leases)), model)
                 continue
             if ending:
                 model.ending = ending

@@ -23,6 +23,7 @@ from dcnr.model.node_type import AXES_MOST
 from dcnr.protocol.messages import Answered, Ask, RowsRef
 from dcnr.runtime.ports import Content, TensorTable
 from dcnr.session.log import object_key
+from dcnr.session.pieces import Piece
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.codec import decode_tensor, from_proto, tensor_bytes, to_proto
@@ -109,10 +110,19 @@ class DataClient:
     ) -> bytes:
         """Download a VNode's state from the store (directly if possible) or the PNode at ``address``. Raises :class:`CorruptObject`."""
         download = _PartialDownload(key=object_key(session, sha256), sha256=sha256, token=token)
+        return await self._download(peer, download, address)
+
+    async def get_piece(self, peer: PeerId, piece: Piece, digest: Sha256, token: str, address: str = "") -> bytes:
+        """Download a piece of a release's weights, whose hash is ``digest``, like :meth:`get_object`."""
+        return await self._download(
+            peer, _PartialDownload(key=piece.key, sha256=digest, token=token, piece=piece), address
+        )
+
+    async def _download(self, peer: PeerId, download: _PartialDownload, address: str) -> bytes:
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key
         if address and (begun := self._downloads.take(same)) is not None:
-            download = replace(begun, token=token)
+            download = replace(begun, token=download.token)
 
         async def attempt(at: str, left_s: float) -> bytes:
             pause, loop = self._indirect.get(at), asyncio.get_running_loop()
@@ -304,7 +314,7 @@ class DataClient:
             async for chunk in chunks:
                 if size is None:
                     size, at = chunk.size, chunk.start
-                    if not 0 <= size <= self._limits.object_bytes:
+                    if not 0 <= size <= (download.piece.size_bytes if download.piece else self._limits.object_bytes):
                         raise WireError(f"{key}: {size} bytes announced")
                     if at not in (0, content.tell()):
                         raise WireError(f"{key}: expected the bytes from {content.tell()}, found those from {at}")
@@ -317,7 +327,7 @@ class DataClient:
                     raise WireError(f"{key}: more than the {size} bytes announced")
                 download.progress.reached(content.tell())
         if url and size is not None:
-            return await asyncio.to_thread(_read_presigned, url, size, download.sha256)
+            return await asyncio.to_thread(_read_presigned, url, size, download)
         if content.tell() != size:
             raise WireError(f"{key} ended after {content.tell()} bytes")
         # Return the buffer without a copy, so that the object is in memory only once.
@@ -550,6 +560,7 @@ class _PartialDownload:
     key: str
     sha256: str
     token: str
+    piece: Piece | None = None
     content: io.BytesIO = field(default_factory=io.BytesIO)
     progress: TransferProgress = field(default_factory=TransferProgress)
 
@@ -581,12 +592,12 @@ def _translated_errors(address: str) -> Iterator[None]:
         raise Unreachable(f"{address}: the call was cancelled") from error
 
 
-def _read_presigned(url: str, size: int, sha256: str) -> bytes:
+def _read_presigned(url: str, size: int, download: _PartialDownload) -> bytes:
     try:
-        data = fetch(url, size)
+        data = fetch(url, size, None if download.piece is None else download.piece.offset)
     except Unreachable as error:
         raise _DirectReadFailed(str(error)) from error
-    if _sha256(data) != sha256:
+    if _sha256(data) != download.sha256:
         raise _DirectReadFailed("the hash of its bytes is wrong")
     return data
 

@@ -22,12 +22,14 @@ class _NoRedirect(urllib.request.HTTPRedirectHandler):
 _OPENER = urllib.request.build_opener(_NoRedirect)
 
 
-def fetch(url: str, size: int) -> bytes:
-    """Download ``size`` bytes from a presigned URL, without checking their hash. Blocks. Raises :class:`Unreachable` for every failure."""
+def fetch(url: str, size: int, offset: int | None = None) -> bytes:
+    """Download ``size`` bytes from a presigned URL, without checking their hash: the whole object, or the range from ``offset``. Blocks.
+    Raises :class:`Unreachable` for every failure."""
     if not url.startswith(("http://", "https://")):
         raise Unreachable("a signed URL must start with http:// or https://")
     try:
-        with _OPENER.open(url, timeout=_SILENCE_MOST_S) as answer:
+        headers = {} if offset is None else {"Range": f"bytes={offset}-{offset + size - 1}"}
+        with _OPENER.open(urllib.request.Request(url, headers=headers), timeout=_SILENCE_MOST_S) as answer:
             data: bytes = answer.read(size + 1)
     except (OSError, ValueError, http.client.HTTPException) as error:
         # Do not log the complete URL, which gives access for some time.

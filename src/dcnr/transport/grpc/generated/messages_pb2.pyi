@@ -328,12 +328,14 @@ class Register(_message.Message):
     def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ...) -> None: ...
 
 class Registered(_message.Message):
-    __slots__ = ("descriptor", "heartbeat_interval_s")
+    __slots__ = ("descriptor", "heartbeat_interval_s", "passes_weights")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_INTERVAL_S_FIELD_NUMBER: _ClassVar[int]
+    PASSES_WEIGHTS_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     heartbeat_interval_s: float
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., heartbeat_interval_s: _Optional[float] = ...) -> None: ...
+    passes_weights: bool
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., heartbeat_interval_s: _Optional[float] = ..., passes_weights: bool = ...) -> None: ...
 
 class Orchestrators(_message.Message):
     __slots__ = ("addresses", "continuation")
@@ -2492,3 +2494,57 @@ class Exchanged(_message.Message):
     epoch: int
     outcomes: _containers.RepeatedCompositeFieldContainer[Outcome]
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[Outcome, _Mapping]]] = ...) -> None: ...
+
+class WantedObject(_message.Message):
+    __slots__ = ("sha256", "offsets")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, sha256: _Optional[str] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class CachedWeights(_message.Message):
+    __slots__ = ("secret", "objects", "wanted")
+    SECRET_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    secret: bytes
+    objects: _containers.RepeatedScalarFieldContainer[str]
+    wanted: _containers.RepeatedCompositeFieldContainer[WantedObject]
+    def __init__(self, secret: _Optional[bytes] = ..., objects: _Optional[_Iterable[str]] = ..., wanted: _Optional[_Iterable[_Union[WantedObject, _Mapping]]] = ...) -> None: ...
+
+class FetchPiece(_message.Message):
+    __slots__ = ("sha256", "offset", "size_bytes", "digest", "source", "addresses", "token")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    offset: int
+    size_bytes: int
+    digest: str
+    source: str
+    addresses: _containers.RepeatedScalarFieldContainer[str]
+    token: str
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., size_bytes: _Optional[int] = ..., digest: _Optional[str] = ..., source: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ...) -> None: ...
+
+class PieceFetched(_message.Message):
+    __slots__ = ("sha256", "offset", "source", "failure")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    offset: int
+    source: str
+    failure: str
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., source: _Optional[str] = ..., failure: _Optional[str] = ...) -> None: ...
+
+class NotPassed(_message.Message):
+    __slots__ = ("objects",)
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    objects: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, objects: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -1,0 +1,170 @@
+"""Tracks which PNode has and wants which weights of releases, and sends the orders of the :mod:`~dcnr.orchestrator.passing.swarm`.
+
+Nothing here is stored: PNodes report their caches on every new link, so a restarted orchestrator continues where the downloads are.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from dcnr.ids import PeerId, Sha256
+from dcnr.machine import PiecesHashed, StoreHashPieces
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.passing.swarm import ORIGIN, Route, Swarm
+from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.protocol import messages as m
+from dcnr.session.pieces import Piece, cut, piece_token
+
+_SECRET_BYTES_MOST = 64
+_CHECK_S = 2.0
+"""Interval at which deadlines and the reachability of PNodes are checked while somebody downloads."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Cache:
+    """What is known of one PNode's weight cache."""
+
+    secret: bytes
+    objects: frozenset[Sha256]
+    wanted: dict[Sha256, set[int]]
+    """The objects that the PNode is waiting for, each with the offsets of the pieces that it has."""
+    route: Route
+    has: int = 0
+    wants: int = 0
+
+
+class WeightTracker:
+    """The orchestrator's side of :mod:`dcnr.protocol.passing`."""
+
+    def __init__(self, effects: Effects, releases: StoredReleases) -> None:
+        self._effects, self._releases = effects, releases
+        self._swarm = Swarm(effects.limits, lambda: effects.awake, self._order)
+        self._caches: dict[PeerId, _Cache] = {}
+        self._pieces: list[tuple[Piece, Sha256]] = []
+        """The pieces of all objects that a PNode has wanted, with their hashes. The swarm knows them by their index here."""
+        self._numbers: dict[Sha256, dict[int, int]] = {}
+        """Index of each piece, by object and offset."""
+        self._unknown: dict[Sha256, None] = {}
+        """Wanted objects that are not cut into pieces yet."""
+        self._cutting = self._checking = False
+
+    def heard(self, peer: PeerId, message: m.CachedWeights | m.PieceFetched) -> None:
+        if isinstance(message, m.CachedWeights):
+            self._reported(peer, message)
+            return
+        cache, number = self._caches.get(peer), self._numbers.get(message.sha256, {}).get(message.offset)
+        if cache is None or number is None or message.sha256 not in cache.wanted:
+            return
+        if not message.failure:
+            cache.has |= 1 << number
+        self._swarm.fetched(peer, number, message.source, failed=bool(message.failure))
+
+    def forget(self, peer: PeerId) -> None:
+        """Forgets a PNode whose link has closed or is new. Orders may be lost, and it reports its cache again."""
+        if self._caches.pop(peer, None) is not None:
+            self._swarm.remove(peer)
+
+    def _reported(self, peer: PeerId, message: m.CachedWeights) -> None:
+        most = self._effects.limits.cache_report_objects
+        cache = self._caches[peer] = _Cache(
+            secret=message.secret[:_SECRET_BYTES_MOST],
+            objects=frozenset(message.objects[:most]),
+            wanted={each.sha256: set(each.offsets) for each in message.wanted[:most]},
+            route=self._route(peer),
+        )
+        for sha256 in (*message.objects[:most], *cache.wanted):
+            if sha256 in self._numbers:
+                self._count(cache, sha256)
+            elif sha256 in cache.wanted:
+                self._unknown[sha256] = None
+        self._update(peer, cache)
+        self._swarm.advance()
+        if self._unknown and not self._cutting:
+            self._cutting = True
+            self._effects.flows.start(self._cut_unknown())
+        if cache.wanted and not self._checking:
+            self._checking = True
+            self._effects.flows.start(self._check())
+
+    def _count(self, cache: _Cache, sha256: Sha256) -> None:
+        """Adds the pieces of an object to those that a PNode has and wants."""
+        arrived = cache.wanted.get(sha256)
+        for offset, number in self._numbers[sha256].items():
+            cache.wants |= (arrived is not None) << number
+            cache.has |= (sha256 in cache.objects if arrived is None else offset in arrived) << number
+
+    def _route(self, peer: PeerId) -> Route:
+        """Returns where a PNode may upload and download. One that counts as lost or is paused does neither."""
+        node = self._effects.nodes.get(peer)
+        if node is None or not node.usable:
+            return Route()
+        return Route.of(node.descriptor.addresses, local=node.local, shares=node.available)
+
+    def _update(self, peer: PeerId, cache: _Cache) -> None:
+        self._swarm.update(peer, cache.route, cache.has, cache.wants if cache.route.reads else 0)
+
+    async def _check(self) -> None:
+        """Follows changes of the PNodes' reachability and enforces deadlines, until nobody waits."""
+        while self._cutting or any(cache.wants & ~cache.has for cache in self._caches.values()):
+            await self._effects.pause(_CHECK_S)
+            for peer, cache in self._caches.items():
+                if (route := self._route(peer)) != cache.route:
+                    cache.route = route
+                    self._update(peer, cache)
+            self._swarm.check()
+        self._checking = False
+
+    async def _cut_unknown(self) -> None:
+        """Cuts the wanted objects into pieces, one after the other, so that the first ones are sent while the rest is hashed."""
+        while self._unknown:
+            objects = list(self._unknown)
+            await self._releases.fresh()
+            sizes = self._releases.weights()
+            self._decline([sha256 for sha256 in objects if sha256 not in sizes])
+            for sha256 in filter(sizes.__contains__, objects):
+                await self._cut(sha256, sizes[sha256])
+        self._cutting = False
+
+    async def _cut(self, sha256: Sha256, size_bytes: int) -> None:
+        effects, piece_bytes = self._effects, self._effects.limits.piece_bytes
+        digests: tuple[Sha256, ...] = (sha256,)
+        if size_bytes > piece_bytes:
+            hashed: PiecesHashed = await effects.from_store(
+                lambda id: StoreHashPieces(id=id, sha256=sha256, size_bytes=size_bytes, piece_bytes=piece_bytes)
+            )
+            digests = hashed.digests
+        if len(digests) != math.ceil(size_bytes / piece_bytes):
+            self._decline([sha256])
+            return
+        del self._unknown[sha256]
+        pieces = cut(sha256, size_bytes, piece_bytes)
+        self._numbers[sha256] = {piece.offset: number for number, piece in enumerate(pieces, len(self._pieces))}
+        self._pieces += zip(pieces, digests, strict=True)
+        for peer, cache in self._caches.items():
+            if sha256 in cache.objects or sha256 in cache.wanted:
+                self._count(cache, sha256)
+                self._update(peer, cache)
+        self._swarm.advance()
+
+    def _decline(self, objects: list[Sha256]) -> None:
+        declined = set(objects)
+        for sha256 in objects:
+            del self._unknown[sha256]
+        for peer, cache in self._caches.items() if objects else ():
+            if wanted := tuple(sha256 for sha256 in cache.wanted if sha256 in declined):
+                self._effects.send(peer, m.NotPassed(objects=wanted))
+
+    def _order(self, peer: PeerId, number: int, source: PeerId) -> None:
+        piece, digest = self._pieces[number]
+        node = None if source == ORIGIN else self._effects.nodes.get(source)
+        order = m.FetchPiece(
+            sha256=piece.sha256,
+            offset=piece.offset,
+            size_bytes=piece.size_bytes,
+            digest=digest,
+            source=source,
+            addresses=() if node is None else node.descriptor.addresses,
+            token="" if node is None else piece_token(self._caches[source].secret, piece.sha256),
+        )
+        self._effects.send(peer, order)

@@ -1,0 +1,136 @@
+"""The files of a PNode's weight cache: the objects of releases and of served checkpoints, shared by all sessions and kept across restarts.
+
+``<sha256>.safetensors`` is a complete object, whose hash is checked before every use. ``<sha256>.part`` collects the pieces of one.
+:mod:`dcnr.pnode.weight_cache` decides what is downloaded and what is in use.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import shutil
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from dcnr.config import LIMITS
+from dcnr.errors import CorruptObject
+from dcnr.ids import Sha256
+from dcnr.model.memory import mb
+from dcnr.runtime.durable import pieces, replacing
+from dcnr.runtime.ports import Content
+from dcnr.session.dataset import is_sha256
+from dcnr.session.pieces import Piece
+from dcnr.system.home_cleanup import cached_files
+
+_WHOLE, _PARTIAL = ".safetensors", ".part"
+_SPARE_BYTES = 1 << 30
+"""Free disk space that the cache leaves for snapshots and other programs, as long as it has unused objects to evict."""
+
+
+class WeightFiles:
+    """The weight cache in ``folder``. Implements :class:`~dcnr.runtime.ports.WeightFiles`. Calls block, and raise ``OSError``."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self.limit_bytes = LIMITS.weight_cache_bytes
+        """Size beyond which objects that are not in use are evicted, the least recently used first."""
+        self.nearby: Path | None = None
+        """Folder with the weights of releases in a store on this machine. They are hard-linked instead of copied, if possible."""
+
+    def path(self, sha256: Sha256, suffix: str = _WHOLE) -> Path:
+        if not is_sha256(sha256):
+            raise OSError(errno.EINVAL, f"{sha256!r:.80} is not a sha256")
+        return self._folder / f"{sha256}{suffix}"
+
+    def verified(self, sha256: Sha256) -> str | None:
+        return str(self.path(sha256)) if _is_intact(self.path(sha256), sha256) else None
+
+    def keep(self, sha256: Sha256, data: Content) -> str:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        with replacing(self.path(sha256)) as file:
+            file.writelines(pieces(data))
+        self.path(sha256, _PARTIAL).unlink(missing_ok=True)
+        return str(self.path(sha256))
+
+    # --- pieces ---------------------------------------------------------------------------------------------
+
+    def write(self, piece: Piece, data: bytes) -> None:
+        with open(os.open(self.path(piece.sha256, _PARTIAL), os.O_WRONLY | os.O_CREAT, 0o666), "wb") as file:
+            file.seek(piece.offset)
+            file.write(data)
+
+    def read(self, piece: Piece) -> bytes | None:
+        # The partial file first, because it may become the whole one between the two attempts.
+        for suffix in (_PARTIAL, _WHOLE):
+            with suppress(FileNotFoundError), self.path(piece.sha256, suffix).open("rb") as file:
+                file.seek(piece.offset)
+                if len(data := file.read(piece.size_bytes)) == piece.size_bytes:
+                    return data
+        return None
+
+    def install(self, sha256: Sha256) -> None:
+        if not _is_intact(self.path(sha256, _PARTIAL), sha256):
+            raise CorruptObject(f"the pieces of {sha256[:12]} were damaged or deleted on this disk")
+        self.path(sha256, _PARTIAL).replace(self.path(sha256))
+
+    # --- space ----------------------------------------------------------------------------------------------
+
+    def reserve(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> tuple[tuple[Sha256, ...], str]:
+        try:
+            self._folder.mkdir(parents=True, exist_ok=True)
+            problem = self._make_room(wanted, {*keep, *wanted})
+        except OSError as error:
+            problem = f"its home folder cannot be written: {error.strerror}"
+        return tuple(Sha256(file.stem) for file, _ in self._files() if file.suffix == _WHOLE), problem
+
+    def _make_room(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> str:
+        for sha256 in wanted:
+            if self.nearby is not None and not self.path(sha256).exists():
+                with suppress(OSError):  # It is no release, or the store is on another file system.
+                    os.link(self.nearby / self.path(sha256).name, self.path(sha256))
+        for sha256 in keep:
+            with suppress(OSError):
+                os.utime(self.path(sha256))  # Mark it as recently used.
+        missing = {sha256: size for sha256, size in wanted.items() if not self.path(sha256).exists()}
+        needed, total, unused = sum(missing.values()), sum(missing.values()), []
+        for file, stat in self._files():
+            if file.suffix == _WHOLE:
+                total += stat.st_size
+                unused += [(file, stat.st_size)] if file.stem not in keep else []
+            elif file.stem in missing:
+                needed -= min(stat.st_blocks * 512, missing[Sha256(file.stem)])
+            elif file.stem not in keep or self.path(Sha256(file.stem)).exists():
+                file.unlink(missing_ok=True)
+        for file, size in unused:
+            if total <= self.limit_bytes and (not needed or self._free_bytes() >= needed + _SPARE_BYTES):
+                break
+            file.unlink(missing_ok=True)
+            total -= size
+        if needed and (free := self._free_bytes()) < needed + LIMITS.home_free_least_bytes:
+            return f"the disk of its home folder is too full for the model: its weights need {mb(needed)}, and {mb(free)} are free"
+        return ""
+
+    def _free_bytes(self) -> int:
+        return shutil.disk_usage(self._folder).free
+
+    def _files(self) -> list[tuple[Path, os.stat_result]]:
+        """Lists the files of the cache, the least recently used first."""
+        files = []
+        for file in cached_files(self._folder):
+            with suppress(OSError):  # It has just been deleted.
+                files += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL) else []
+        return sorted(files, key=lambda each: each[1].st_mtime_ns)
+
+
+def _is_intact(path: Path, sha256: Sha256) -> bool:
+    """Whether a file exists and has this hash. A damaged one is deleted."""
+    try:
+        with path.open("rb") as file:
+            if hashlib.file_digest(file, "sha256").hexdigest() == sha256:
+                return True
+    except FileNotFoundError:
+        return False
+    path.unlink(missing_ok=True)
+    return False
