@@ -64,3 +64,19 @@ def write(folder: Path, seed: int = 0) -> Path:
     (folder / "README.md").write_text("---\nlicense: mit\n---\nRandom weights.\n")
     words.save(str(folder / "tokenizer.json"))
     return folder
+
+
+def write_adapter(folder: Path, base: str, **config: Any) -> Path:
+    """Create the folder of a random LoRA adapter of rank 2 for the model ``base``, as peft does. Returns it."""
+    draw = np.random.default_rng(7)
+    tensors = {
+        f"base_model.model.transformer.h.{layer}.{name}.lora_{letter}.weight": draw.normal(0, 0.3, shape).astype("f4")
+        for layer in range(LAYERS)
+        for name, rows in (("attn.c_attn", 3 * DIM), ("mlp.c_fc", 4 * DIM))
+        for letter, shape in (("A", (2, DIM)), ("B", (rows, 2)))
+    }
+    folder.mkdir()
+    save_file(tensors, folder / "adapter_model.safetensors")
+    usual = {"peft_type": "LORA", "r": 2, "lora_alpha": 4, "target_modules": ["c_attn", "c_fc"]}
+    (folder / "adapter_config.json").write_text(json.dumps({**usual, "base_model_name_or_path": base, **config}))
+    return folder

@@ -214,3 +214,26 @@ async def test_evidence_leaves_the_mirror_when_newer_evidence_replaces_it_and_is
     assert [path(mirror, key).exists() for key in (first, second, third)] == [False, True, True]
     path(store, third).write_bytes(b"rotten")
     assert [(found.key, found.has_copy) for found in await check(store, mirror)] == [(third, True)]
+
+
+async def test_the_base_of_an_adapter_is_mirrored_checked_and_kept(tmp_path: Path) -> None:
+    store, mirror = await pair(tmp_path)
+    key = release.description_key(await add_release(store, b"weights"))
+    base = release.Release.from_bytes(await store.get(key))
+    weights = {**base.weights, "v_lora": release.WeightsObject(sha256=sha256(b"own"), size_bytes=3)}
+    adapter = replace(base, name="tuned", weights=weights, origin=release.derived_origin(base, adapter=True))
+    await store.create(release.weights_key(sha256(b"own")), b"own")
+    await store.create(release.description_key(adapter.id), adapter.to_bytes())
+    await store.create(
+        release.entry_key(2), json_bytes({"do": "add", "release": adapter.id, "unix_s": 0, "base": base.id})
+    )
+    # Only an orchestrator of an earlier version does this. Now nothing but the adapter refers to the base.
+    await store.create(release.entry_key(3), json_bytes({"do": "delete", "release": base.id}))
+    assert await copied(store, mirror) == []
+    assert await mirror.list("releases/") == await store.list("releases/")
+    lost = (key, release.weights_key(sha256(b"weights")))
+    for each in lost:
+        await store.delete(each)
+    named = "release 'r', the base of the adapter 'tuned'"
+    found = {one.key: (one.problem, one.has_copy, one.part_of) for one in await check(store, mirror)}
+    assert found == dict.fromkeys(lost, ("missing", True, named))

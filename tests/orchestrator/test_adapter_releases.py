@@ -1,0 +1,105 @@
+"""Releases with LoRA adapters: what refers to a base, and which PNodes may serve them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from dcnr.devtools.sim.releases import a_release
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import FEATURES, LORA
+from dcnr.session.release import WEIGHTS, Release, derived_origin, weights_key
+from tests.orchestrator.test_releases import RECIPE, SOON, create, names, promote, roll_back
+from tests.scenarios.stage import Stage
+
+NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())
+ADAPTED = rewritten(NETWORK, (*TRAINING, LoRA(2).rewrite))
+
+
+def upload(stage: Stage, name: str, parent: Release | None = None) -> Release:
+    """Puts the weights of a base, or of an adapter that derives from ``parent``, into the store."""
+    objects = {vnode: f"{name} {vnode}".encode() for vnode in (ADAPTED.adapters.values() if parent else ADAPTED.frozen)}
+    release = a_release(name, NETWORK, objects)
+    stage.world.store.objects.update({weights_key(one.sha256): objects[v] for v, one in release.weights.items()})
+    if parent is None:
+        return release
+    origin = derived_origin(parent, adapter=True)
+    return replace(release, weights={**parent.weights, **release.weights}, rewrites=ADAPTED.rewrites, origin=origin)
+
+
+def with_base(**options: Any) -> tuple[Stage, Release]:
+    stage = Stage(**{"pnodes": 0, "recipe": RECIPE, "client_at_s": 1000.0, "limits": SOON} | options)
+    stage.run_for(3.0)
+    stage.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)))
+    create(stage, base := upload(stage, "base"))
+    return stage, base
+
+
+def test_an_adapter_needs_exactly_the_weights_of_a_complete_release() -> None:
+    stage, base = with_base()
+    create(stage, adapter := upload(stage, "adapter", base))
+    good = upload(stage, "new", base)
+    for wrong, reason in (
+        (replace(good, origin={}), "a complete release as its base"),
+        (replace(good, origin={"base_id": adapter.id}), "a complete release as its base"),
+        (replace(base, name="new", origin=good.origin), "needs LoRA settings"),
+        (replace(good, weights={**good.weights, **upload(stage, "other").weights}), "other weights than those of its"),
+        (replace(good, rewrites=(*good.rewrites, "trim_padding")), "only for sessions"),
+    ):
+        assert reason in create(stage, wrong).reason
+    assert create(stage, good).size_bytes == good.own_bytes < good.size_bytes
+
+
+def test_a_base_outlives_its_adapters_and_is_where_rollbacks_end() -> None:
+    stage, base = with_base()
+    create(stage, first := upload(stage, "first", base))
+    create(stage, second := upload(stage, "second", first))
+    promote(stage, "", 0, "second")
+    stage.ask(m.DeleteRelease(release=first.id))
+    stage.kill(stage.orchestrator)
+    stage.start(stage.orchestrator)
+    stage.run_for(3.0)
+    (refusal,) = stage.ask(m.DeleteRelease(release=base.id))
+    assert "is the base of the adapter 'second'" in refusal.reason
+    assert roll_back(stage, second) == ["base"]
+    stage.ask(m.DeleteRelease(release=second.id))
+    stage.run_for(SOON.request_timeout_s + SOON.token_ttl_s + 3.0)
+    left = {key for key in stage.world.store.objects if key.startswith(WEIGHTS)}
+    assert left == {weights_key(one.sha256) for one in base.weights.values()}
+
+
+def test_of_two_orchestrators_one_adds_an_adapter_or_the_other_deletes_its_base() -> None:
+    outcomes = set()
+    for delay_ms in range(0, 400, 20):
+        stage, base = with_base(orchestrators=2)
+        adding, deleting = stage.orchestrators
+        request = m.CreateRelease(description=upload(stage, "adapter", base).to_bytes())
+        stage.world.request(adding, request, lambda *_: None)
+        stage.run_for(delay_ms / 1000)
+        stage.world.request(deleting, m.DeleteRelease(release=base.id), lambda *_: None)
+        stage.run_for(3.0)
+        outcomes.add(tuple(names(stage)))
+    assert outcomes == {(), ("base", "adapter")}
+
+
+@pytest.mark.parametrize("old", [True, False])
+def test_a_pnode_that_would_ignore_an_adapter_does_not_serve_it(old: bool) -> None:
+    stage, base = with_base(pnodes=1)
+    (pnode,) = stage.pnodes
+    stage.kill(pnode)
+    pnode.capabilities = replace(
+        pnode.capabilities, features=tuple(name for name in FEATURES if name != LORA or not old)
+    )
+    stage.start(pnode)
+    stage.run_for(10.0)
+    create(stage, upload(stage, "adapter", base))
+    assert stage.ask(m.FollowReplicas(target="base"))[-1].replicas
+    found = stage.ask(m.FollowReplicas(target="adapter"))[-1]
+    assert (not found.replicas, "too old to serve LoRA adapters" in found.reason) == (old, old)
