@@ -72,7 +72,7 @@ def test_the_life_of_an_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
         model("export-hf", "more", tmp_path / "session")
         trained = run.state_dict()
         run.delete()
-        net.delete_data("book.txt")
+        net.delete_data("book")
 
         tokens = np.arange(small_gpt2.POSITIONS)[None]
         logits = net.forward("second", {"tokens": tokens})["logits"]
@@ -88,7 +88,7 @@ def test_the_life_of_an_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
         assert files[0] == files[1]
         _, front, card = (tmp_path / "ours" / "README.md").read_text().split("---\n")
         assert yaml.safe_load(front).items() >= {"base_model": BASE, "license": "mit", "library_name": "peft"}.items()
-        assert all(fact in card for fact in (f"`{ADAPTER}`", "`book.txt`", "lr: 0.05", "rank 2"))
+        assert all(fact in card for fact in (f"`{ADAPTER}`", "`book`", "lr: 0.05", "rank 2"))
         model("export-hf", "second", tmp_path / "ours", "--merge", "--force")
         assert not list((tmp_path / "ours").glob("adapter*"))
         for exported in (adapted, load(tmp_path / "ours")):

@@ -106,7 +106,7 @@ def test_weights_from_elsewhere_are_trained_and_promoted(tmp_path: Path) -> None
             "base": "somebody/words",
             "base_hub": "somebody/words",
             "base_revision": "main",
-            "data": "text.txt",
+            "data": "text",
             "examples": record.rows_train,
         }
         assert (tuned.release.chat_template, tuned.release.generation) == (half.chat_template, half.generation)

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from typer.testing import CliRunner
 
@@ -22,6 +23,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
+from tests.huggingface.test_adapters import adapter_folder
 
 REPORTS = 100
 """One of ten is audited."""
@@ -42,7 +44,10 @@ async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
 
 @pytest.mark.trial
 @pytest.mark.timeout(300)
-async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("served", ["words", "adapter"])
+async def test_strangers_are_audited_and_a_liar_is_convicted(
+    served: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
     with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: ""}) as local:
         trusted, honest, liar = (child.peer for child in local.pnodes)
@@ -50,7 +55,11 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, mon
             for peer in (trusted, liar):
                 await net.drain(peer)
             await net.add_release(Half(MODEL, b""), name="words")
-            async with net.answers("words") as answers:
+            module = "base_model.model.model.layers.0.self_attn.q_proj"
+            a, b = np.random.default_rng(0).normal(size=(2, 32, 32)).astype("f4")
+            adapter = adapter_folder(tmp_path, {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}, r=32)
+            await net.add_release(dcnr.pretrained(adapter), base="words")
+            async with net.answers(served) as answers:
                 async with aclosing(answers.stream(PROMPT, max_tokens=8, min_tokens=8, stop=range(40))) as pieces:
                     assert {(piece.peer, piece.certified) async for piece in pieces} == {(honest, False)}
                 (replica,) = answers._replicas.ready

@@ -73,9 +73,7 @@ def import_hf(
     where = located(source, revision)
     with open_client(network) as net:
         found = where if isinstance(where, Path) else find(*where)
-        if is_adapter(found) if isinstance(found, Path) else found.is_adapter:
-            if context is not None:
-                raise UsageError("context: an adapter has the context length of its base", argument="context")
+        if is_adapter(found, context):
             made = from_adapter(net, found, name=name, base=base, yes=yes)
         elif base:
             raise UsageError(f"base: {source} is a complete model, but only an adapter has a base", argument="base")

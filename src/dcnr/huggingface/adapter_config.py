@@ -47,7 +47,7 @@ _FOLLOWED = (
 )
 _WITHOUT_EFFECT = (
     "auto_mapping peft_version inference_mode lora_dropout fan_in_fan_out runtime_config megatron_core qalora_group_size "
-    "ensure_weight_tying loftq_config eva_config corda_config astra_config lora_ga_config"
+    "merge_weights ensure_weight_tying loftq_config eva_config corda_config astra_config lora_ga_config"
 )
 """Fields that only matter in training, together with a refused one, or not at all."""
 _KNOWN = {*_REFUSED, *_ALLOWED, *_FOLLOWED.split(), *_WITHOUT_EFFECT.split()}
@@ -133,10 +133,11 @@ def read_adapter_config(path: Path) -> AdapterConfig:
         if config.values.get(field) not in allowed:
             raise config.refusal(field, f"{json.dumps(allowed[0])}: {reason}. {instead}")
     for field, value in config.values.items():
+        if field in _REFUSED and value not in (None, False, []):
+            raise config.refusal(field, f"false or null: {_REFUSED[field]} is not supported. {instead}")
         # peft adds its variants as fields that are off by default, so an unknown one that is on probably changes the result.
-        if (value or (value == {} and field.endswith("_config") and field != "megatron_config")) and (
-            field in _REFUSED or field not in _KNOWN
-        ):
-            feature = _REFUSED.get(field, "this field is unknown, and")
-            raise config.refusal(field, f"false or null: {feature} is not supported. {instead}")
+        if field not in _KNOWN and value:
+            raise config.refusal(
+                field, "false or null, because the field is unknown. Delete it if it does not change the result"
+            )
     return config

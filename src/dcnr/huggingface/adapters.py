@@ -28,6 +28,7 @@ from dcnr.huggingface.exporting import (
     write_tokenizer,
 )
 from dcnr.huggingface.families import tensors
+from dcnr.huggingface.hub import OnHub
 from dcnr.huggingface.importing import weight_object
 from dcnr.huggingface.model_card import Provenance
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
@@ -137,10 +138,17 @@ def write_adapter(
 # --- import ------------------------------------------------------------------------------------------------
 
 
-def is_adapter(folder: Path) -> bool:
-    """Whether a folder has a peft adapter, and no complete model."""
-    complete = any(file_in(folder, name).is_file() for name in (WEIGHTS, INDEX))
-    return file_in(folder, ADAPTER_CONFIG).is_file() and not complete
+def is_adapter(source: Path | OnHub, context: int | None = None) -> bool:
+    """Whether a folder or a hub repository has a peft adapter, and no complete model. Raises :class:`UsageError` if it has, and the user
+    has chosen a ``context`` for its import."""
+    if isinstance(source, Path):
+        complete = any(file_in(source, name).is_file() for name in (WEIGHTS, INDEX))
+        adapter = file_in(source, ADAPTER_CONFIG).is_file() and not complete
+    else:
+        adapter = source.is_adapter
+    if adapter and context is not None:
+        raise UsageError("context: an adapter has the context length of its base", argument="context")
+    return adapter
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,13 +34,15 @@ def pretrained(
     from dcnr.huggingface.adapters import is_adapter, read_adapter
 
     where = hub.located(source, revision)
-    if isinstance(where, Path):
-        return read_adapter(where) if is_adapter(where) else read_pretrained(where, context=context)
-    repo = hub.find(*where)
-    if repo.is_adapter:
-        return read_adapter(hub.download(repo, on_progress), origin=repo.origin)
-    read_definition(hub.describe(repo), context=context)  # What is not supported need not be downloaded.
-    return read_pretrained(hub.download(repo, on_progress), context=context, origin=repo.origin)
+    found = where if isinstance(where, Path) else hub.find(*where)
+    if is_adapter(found, context):
+        if isinstance(found, Path):
+            return read_adapter(found)
+        return read_adapter(hub.download(found, on_progress), origin=found.origin)
+    if isinstance(found, Path):
+        return read_pretrained(found, context=context)
+    read_definition(hub.describe(found), context=context)  # What is not supported need not be downloaded.
+    return read_pretrained(hub.download(found, on_progress), context=context, origin=found.origin)
 
 
 def save_pretrained(
