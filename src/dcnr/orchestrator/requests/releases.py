@@ -541,7 +541,7 @@ class StoredReleases:
                     repr(self._described[one].name) if one in self._described else one[:12] for one in adapters
                 )
                 raise Refused(
-                    f"release {name!r} is the base of the adapter{'s' * (len(adapters) > 1)} {names}: delete that first"
+                    f"release {name!r} is the base of the adapter{'s' * (len(adapters) > 1)} {names}, which must be deleted first"
                 )
             if users := self._users(id):
                 several = "s" * (len(users) > 1)
