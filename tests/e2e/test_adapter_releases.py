@@ -18,6 +18,7 @@ from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS
 from tests import hub_server, small_gpt2
 from tests.huggingface.conftest import peft, transformers  # noqa: F401
@@ -62,10 +63,13 @@ def test_the_life_of_an_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
         assert f"of {BASE}: rank 2, alpha 4, on q, k, v, up" in model("show", ADAPTER)
         assert "expected a complete model" in model("import-hf", tmp_path / "theirs", "--base", ADAPTER, fails=True)
 
-        run = net.train(ADAPTER, str(book), steps=2, batch_size=2, optimizer=dcnr.AdamW(lr=0.05), name="more")
+        run = net.train(
+            ADAPTER, str(book), steps=2, batch_size=2, context=16, optimizer=dcnr.AdamW(lr=0.05), name="more"
+        )
         run.wait(progress=False)
         second = net.promote("more", "second").release
-        assert (second.base_id, second.rewrites) == (base.id, first.rewrites)
+        assert (second.base_id, second.lora) == (base.id, first.lora)
+        assert "context:16" in set(Record.from_bytes(run.files().record).rewrites) - set(second.rewrites)
         assert stored() == base.size_bytes + first.own_bytes + second.own_bytes
         assert json.loads(model("show", "second", "--json"))["size_bytes"] == second.own_bytes == first.own_bytes
         assert text_of(net, "more") == text_of(net, "second") != text_of(net, BASE)
