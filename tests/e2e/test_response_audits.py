@@ -23,7 +23,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
-from tests.huggingface.test_adapters import adapter_folder
+from tests.huggingface.test_adapters import Q, adapter_folder
 
 REPORTS = 100
 """One of ten is audited."""
@@ -55,9 +55,10 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
             for peer in (trusted, liar):
                 await net.drain(peer)
             await net.add_release(Half(MODEL, b""), name="words")
-            module = "base_model.model.model.layers.0.self_attn.q_proj"
+            module = "base_model.model.model.layers.0.self_attn.v_proj"
             a, b = np.random.default_rng(0).normal(size=(2, 32, 32)).astype("f4")
-            adapter = adapter_folder(tmp_path, {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}, r=32)
+            tensors = {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}
+            adapter = adapter_folder(tmp_path, {f"{Q}.lora_A.weight": a, f"{Q}.lora_B.weight": b} | tensors, r=32)
             await net.add_release(dcnr.pretrained(adapter), base="words")
             async with net.answers(served) as answers:
                 async with aclosing(answers.stream(PROMPT, max_tokens=8, min_tokens=8, stop=range(40))) as pieces:
