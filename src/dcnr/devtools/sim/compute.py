@@ -15,7 +15,7 @@ from dcnr.ids import DatasetId, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.model.metrics import classifier, top_k
 from dcnr.model.network import Network, VNodeInfo
-from dcnr.model.rewrite import rewritten
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.protocol.messages import Direction
 from dcnr.session.columns import reading
 from dcnr.session.recipe import Recipe, grad_scale, step_loss
@@ -187,11 +187,18 @@ class _ForwardPass:
     """The output digest of each loss VNode in a simulated forward pass, from which accuracies are derived."""
 
 
+def trained(network: Network, recipe: Recipe) -> Network:
+    """Return a model with the rewrites that a recipe asks for, such as LoRA, unless it has them already."""
+    return (
+        network if set(recipe.rewrites) <= set(network.rewrites) else rewritten(network, (*TRAINING, *recipe.rewrites))
+    )
+
+
 class Oracle:
     """The reference run: computes a session's expected values in one loop, without processes or faults. Steps are computed lazily."""
 
     def __init__(self, network: Network, recipe: Recipe, rows: DatasetInfo) -> None:
-        network = rewritten(network, [name for name in recipe.rewrites if name not in network.rewrites])
+        network = trained(network, recipe)
         self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
         self.kernels = HashKernels(self.network, recipe.seed)
         self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]

@@ -80,7 +80,7 @@ class MirrorChecker(WorldChecker):
         self._logged(key, data)
 
     def _logged(self, key: str, data: bytes) -> None:
-        if "/log/" in key:  # Clients compare indexes with the length of this list.
+        if key.startswith("sessions/") and "/log/" in key:  # Clients compare indexes with the length of this list.
             self.sessions[0].log.append(Entry.from_bytes(data))
 
     def effect(self, process: Process, effect: Effect) -> None:
@@ -97,7 +97,7 @@ class MirrorChecker(WorldChecker):
     def copied(self, key: str, data: bytes) -> None:
         """Check MirrorOrder: a log entry is copied after its predecessor, and after all objects it refers to that the store still has."""
         objects = self._mirror.objects
-        if "/log/" not in key:
+        if not key.startswith("sessions/") or "/log/" not in key:
             return
         self._logged(key, data)
         session, entry = SessionId(key.split("/")[1]), Entry.from_bytes(data)

@@ -13,7 +13,7 @@ from typing import Any
 
 from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import TrainingClient
-from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle, trained
 from dcnr.devtools.sim.faults import Faults
 from dcnr.devtools.sim.inference_clients import InferenceClients
 from dcnr.devtools.sim.patching import Machines, Patch, load
@@ -26,7 +26,6 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
-from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
@@ -122,9 +121,7 @@ def pnode_memory(plan: Scenario, network: Network, solve: Any) -> int:
             for n in range(plan.pnodes)
         ]
         problems = [
-            training_problem(
-                rewritten(network, recipe.rewrites), recipe, candidates, window_extra=plan.limits.window_extra
-            )
+            training_problem(trained(network, recipe), recipe, candidates, window_extra=plan.limits.window_extra)
             for recipe in plan.recipes
         ]
         if not any(isinstance(solve(problem), str) for problem in problems):
