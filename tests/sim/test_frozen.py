@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from dcnr.devtools.sim import Only, Patch, run_lost_store, run_seed
+from dcnr.devtools.sim.compute import trained
 from dcnr.devtools.sim.scenario import with_lora
 from dcnr.devtools.sim.store import DataService, Store
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.data_parallel import strategy
+from dcnr.orchestrator.placement.problem import training_problem
+from dcnr.orchestrator.placement.search import updating_bytes
 from dcnr.session.release import WEIGHTS
 from tests.sim.test_updaters import PLAN, SEED, Seen, fault, seen
 
@@ -75,3 +81,20 @@ def test_a_damaged_base_suspends_the_session_and_invalidates_no_checkpoint(
     assert suspended["reason"].startswith("the base model cannot be read")
     assert suspended["step"] == 3
     assert not seen.of("checkpoint_damaged")
+
+
+def test_an_evaluation_goes_elsewhere_if_the_updater_has_no_room_for_a_second_copy_of_the_base(
+    seen: Seen, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plan = replace(LORA, definition=mlp(4, [64, 64], 4).definition(), recipe=replace(LORA.recipe, eval_every=3))
+    network = trained(analyse(plan.definition), plan.recipe)
+    problem = training_problem(network, plan.recipe, (), window_extra=0)
+    monkeypatch.setattr(
+        sys.modules[run_seed.__module__],
+        "pnode_memory",
+        lambda *_: updating_bytes(problem, tuple(network.vnodes)) + 1000,
+    )
+    outcome = run_seed(SEED, change=lambda _: plan)
+    assert outcome.ok, outcome.violation
+    assert seen.of("placed")[0]["twins"]
+    assert ([each["step"] for each in seen.of("evaluated")], seen.of("evaluation_skipped")) == ([3, 6], [])

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import canonical_json
+from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import Placement
@@ -116,10 +117,16 @@ class ReadOnlyPlacement(ABC):
             node = nodes.usable(spots[vnode].peer) if vnode in spots else None
             return node is not None and node.descriptor.incarnation == spots[vnode].incarnation
 
-        if not operator and owner.running and all(map(still_hosted, only)):
-            self._load_manifest({v: spots[v].peer for v in self.network.vnodes if v in only})
+        hosted = not operator and owner.running and all(map(still_hosted, only))
+        locations = {v: spots[v].peer for v in self.network.vnodes if v in only} if hosted else {}
+        # Without optimizer states, a PNode that has room to train frozen weights may have none for a second copy.
+        if hosted and (not self.network.frozen or self._fits(locations)):
+            self._load_manifest(locations)
             return
         problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
+        if hosted:
+            free = (replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None)) for c in problem.candidates)
+            problem = replace(problem, candidates=tuple(free))
         if operator:
             trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
             problem = replace(problem, candidates=trusted)
@@ -133,6 +140,16 @@ class ReadOnlyPlacement(ABC):
                 self._load_manifest(dict(plan.spots))
 
         self.effects.flows.start(self.effects.planned(problem), planned)
+
+    def _fits(self, locations: dict[VNodeId, PeerId]) -> bool:
+        """Whether these PNodes have room for their VNodes beside all training."""
+        nodes, window = self.effects.nodes, len(set(locations.values())) + 1
+        for peer in set(locations.values()):
+            vnodes = [vnode for vnode, host in locations.items() if host == peer]
+            needed = memory(self.network, vnodes, rows=self.rows, window=window, training=False)
+            if needed.total > nodes.free_bytes(nodes[peer], None):
+                return False
+        return True
 
     @property
     def _manifest(self) -> CheckpointManifest | None:
