@@ -22,6 +22,7 @@ from dcnr.cli import (
     completion,
     config,
     data,
+    evaluate,
     events,
     explain,
     forward,
@@ -57,6 +58,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Run inference": {
         "chat": chat.chat,
         "generate": generate.generate,
+        "eval": evaluate.evaluate,
         "forward": forward.forward,
         "gateway": gateway.gateway,
     },

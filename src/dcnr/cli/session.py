@@ -168,6 +168,7 @@ def follow(
 ) -> None:
     """Follow a session from its first step. With --log-dir: from the end of the log there. Ctrl-C leaves it running."""
     from dcnr.cli.show.display import follow_or_detach
+    from dcnr.cli.show.evaluation import show_learned
 
     if log_dir is not None:
         from dcnr.cli.show.log_dir import prepare
@@ -178,6 +179,8 @@ def follow(
         info = run.info()
         if not follow_or_detach(run, info.steps, network, json, log_dir, net.nodes, info.step):
             raise typer.Exit(EXIT_INTERRUPTED)
+        if not json:
+            show_learned(net, run, network)
 
 
 @app.command("stop")

@@ -163,6 +163,7 @@ def train(
 ) -> None:
     """Train a model and show the progress. Ctrl-C detaches; the session continues."""
     from dcnr.cli.show.display import follow_or_detach
+    from dcnr.cli.show.evaluation import show_learned
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.model.node_type import PRECISIONS
@@ -229,4 +230,6 @@ def train(
         else:
             say(f"session {run.id}" if not detach else run.id)
         if not detach and follow_or_detach(run, steps or run.info().steps, network, json, log_dir, net.nodes):
+            if not json:
+                show_learned(net, run, network)
             tell_mirrored(net, "work")

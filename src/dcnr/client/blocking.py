@@ -297,6 +297,7 @@ class Client(Blocking[AsyncClient]):
     newest_commit = waits(AsyncClient.newest_commit)
     trained = waits(AsyncClient.trained)
     forward = waits(AsyncClient.forward)
+    evaluate = waits(AsyncClient.evaluate)
     generate = iterates(AsyncClient.generate)
 
     create_network = waits(AsyncClient.create_network)

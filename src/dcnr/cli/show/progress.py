@@ -8,16 +8,20 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def progress_bar() -> Iterator[Callable[[str, int, int], None] | None]:
-    """Yields a callback that takes (activity, bytes done, total bytes or 0 if unknown), or ``None`` if standard error is no terminal."""
+def progress_bar(*, in_bytes: bool = True) -> Iterator[Callable[[str, int, int], None] | None]:
+    """Yields a callback that takes (activity, bytes done, total bytes or 0 if unknown), or ``None`` if standard error is no terminal.
+    Without ``in_bytes``, the numbers count examples."""
     if not sys.stderr.isatty():
         yield None
         return
     from rich import progress
     from rich.console import Console
 
-    columns = (progress.BarColumn(), progress.DownloadColumn(), progress.TransferSpeedColumn())
-    label, console = progress.TextColumn("{task.description}"), Console(stderr=True, highlight=False)
+    amounts = (
+        (progress.DownloadColumn(), progress.TransferSpeedColumn()) if in_bytes else (progress.TaskProgressColumn(),)
+    )
+    columns = (progress.BarColumn(), *amounts)
+    label, console = progress.TextColumn("{task.description}", markup=False), Console(stderr=True, highlight=False)
     with progress.Progress(label, *columns, progress.TimeRemainingColumn(), console=console, transient=True) as bar:
         tasks: dict[str, progress.TaskID] = {}
 

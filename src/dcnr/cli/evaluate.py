@@ -1,0 +1,91 @@
+"""``dcnr eval``: the loss and exact-match rate of language models, side by side."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.hub import with_hub
+from dcnr.cli.options import DataFromOption, JsonOption, NetworkOption, YesOption
+from dcnr.cli.parsing import parse_columns
+from dcnr.cli.show.output import command, print_json
+from dcnr.cli.show.progress import progress_bar
+from dcnr.config import LIMITS
+
+SAMPLES_MOST = 100
+"""Most answers that are shown of each model. They are generated at once."""
+
+
+@command
+def evaluate(
+    models: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="MODEL...",
+            help="Releases, sessions or SESSION@STEP. OWNER/NAME can also be a model of the Hugging Face Hub.",
+        ),
+    ],
+    data: Annotated[
+        str,
+        typer.Option(
+            metavar="PATH|URI|HANDLE",
+            help="Files with chat examples or plain text, or a dataset, of which the held-out examples are used.",
+        ),
+    ],
+    column: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--column",
+            metavar="PART=COLUMN,...",
+            help="The columns of chat examples, as in prompt=Frage,completion=Antwort. Repeatable.",
+        ),
+    ] = None,
+    context: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=LIMITS.integer_most,
+            help="Tokens per row of plain text; longer chat examples are left out. Default: the rows of training, and any chat example "
+            "that the model can read.",
+        ),
+    ] = None,
+    max_examples: Annotated[
+        int | None, typer.Option(min=1, help="Use only this many examples, the first ones. Default: all.")
+    ] = None,
+    samples: Annotated[
+        int, typer.Option(min=0, max=SAMPLES_MOST, help="Also show the models' answers to this many chat examples.")
+    ] = 0,
+    data_from: DataFromOption = "",
+    yes: YesOption = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Compare language models by loss and exact-match rate on your data. All PNodes compute, one model after another."""
+    from dcnr.cli.show.evaluation import print_results, print_samples
+    from dcnr.client.fitting import is_files
+    from dcnr.client.ports import ReadOptions
+    from dcnr.roles.client import check_reading
+
+    columns = parse_columns(column or ())
+    if from_files := is_files(data):  # Report a wrong path before a missing network.
+        check_reading([data], ReadOptions())
+    with open_client(network, data_from, "" if from_files else data) as net:
+        names = [with_hub(net, name, yes) for name in models]
+        with progress_bar(in_bytes=False) as progress:
+            results = net.evaluate(
+                names,
+                data,
+                columns=columns,
+                context=context or 0,
+                max_examples=max_examples or 0,
+                samples=samples,
+                on_progress=progress,
+            )
+    if json:
+        print_json([asdict(result) for result in results])
+    else:
+        print_results(results)
+        print_samples({result.name: result for result in results})
