@@ -88,6 +88,8 @@ class Network(FakeNetwork):
             if question.prompt_logprobs:
                 for token in question.prompt[1:]:
                     yield m.Answered(prompt_logprobs=(m.TokenLogprobs(token=token, logprob=-1.0),))
+            if not question.max_tokens:
+                yield m.Answered(finish="length")
             while given < question.max_tokens:
                 if not left:
                     if error is None:
@@ -361,6 +363,15 @@ async def test_a_response_that_fills_one_context_goes_on_where_it_is_longer() ->
         assert [name for name, _ in network.questions] == ["short", "long"]
         assert tokens(pieces) == tokens(await ask(answers, 60))
     assert [piece.finish for piece in pieces] == [""] * 59 + ["length"]
+
+
+async def test_a_prompt_that_is_only_scored_is_sent_once_and_may_end_with_a_target_beyond_the_context() -> None:
+    network = Network(replica("old"), replica("new", tokens_per_s=1.0, features=("long-context",)))
+    async with network.client() as client, client.answers("it") as answers, asyncio.timeout(5):
+        for length in (40, 41):
+            pieces = [piece async for piece in answers.stream((1,) * length, max_tokens=0, prompt_logprobs=True)]
+            assert (sum(len(piece.prompt_logprobs) for piece in pieces), pieces[-1].finish) == (length - 1, "length")
+    assert [name for name, _ in network.questions] == ["old", "new"]
 
 
 async def test_what_cannot_be_answered_is_refused_at_once() -> None:

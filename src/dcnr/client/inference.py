@@ -207,8 +207,7 @@ class Answers:
                             raise
                     if (
                         chunk.finish == LENGTH
-                        and len(completion.given) == request.max_tokens
-                        and not completion.ended()
+                        and len(completion.given) == request.max_tokens < completion.request.max_tokens
                     ):
                         completion.finish = ""  # This replica's context is full, and another one may have a longer one.
                         yield replace(new, finish="")
