@@ -68,7 +68,7 @@ def test_every_option_is_shown_once_and_long_lists_have_headings() -> None:
 
 def test_headings_of_options_are_in_the_order_of_their_first_use() -> None:
     shown = sections(help_of("data", "add"))
-    assert list(shown) == ["Arguments", "Dataset", "Text", "Tables and arrays", "Options"]
+    assert list(shown) == ["Arguments", "Dataset", "Text", "Chats", "Tables and arrays", "Options"]
     assert shown["Text"][0].startswith("  --tokenizer")
 
 
