@@ -19,11 +19,14 @@ import pytest
 import zstandard
 from pyarrow import parquet
 
+from dcnr.client.ports import ReadOptions
 from dcnr.data.chat import files
 from dcnr.data.chat.records import is_chat, read_conversations
 from dcnr.data.remote.splits import splits
 from dcnr.data.tables.files import read_table
+from dcnr.data.text import byte_tokenizer
 from dcnr.errors import InvalidData, UsageError
+from dcnr.roles.client import TOOLKIT
 
 PAIRS = [
     ("Where do we meet, and when?", "In room 12, on Mondays; at six, or so."),
@@ -105,6 +108,21 @@ def test_each_form_is_the_same_in_each_kind_of_file(tmp_path: Path, form: str) -
     records = [FORMS[form](*pair) for pair in PAIRS]
     for name, content in KINDS.items():
         assert read(saved(tmp_path / name, content(records))) == EXPECTED, name
+
+
+def test_each_form_gives_the_same_dataset(tmp_path: Path) -> None:
+    reading = ReadOptions(name="club", tokenizer_data=byte_tokenizer().to_json(), context=512, split=0.3)
+    ids = set()
+    for form, name in zip(
+        FORMS.values(),
+        ("a.csv.gz", "a.tsv", "pretty.JSON", "a.jsonl", "a.parquet", "a.json", "a.csv", "a.jsonl.zst"),
+        strict=True,
+    ):
+        path = saved(tmp_path / name, KINDS[name]([form(*pair) for pair in PAIRS]))
+        prepared = TOOLKIT.prepare(path, reading, lambda *_: None)
+        assert prepared.understood["kind"] == "chat"
+        ids.add(prepared.id)
+    assert len(ids) == 1
 
 
 @pytest.mark.parametrize("separator", ",;\t|")
@@ -301,9 +319,9 @@ def test_files_of_several_forms_are_read_in_order_with_notes(tmp_path: Path) -> 
     assert [one.where for one in conversations] == [f"{paths[1]}, line 2", f"{paths[1]}, line 4", f"{paths[2]}, line 2"]
     assert conversations[1].messages[1]["content"] == "H\ufffd"
     assert notes == {
-        "read as": "prompt from 'Question', completion from 'Answer', messages, separated by semicolons",
+        "read as": "prompt from 'Question', completion from 'Answer', messages from 'messages', separated by semicolons",
         "left out": "the column 'id', README.md",
-        "replaced": "1 invalid sequences by U+FFFD",
+        "replaced": "1 invalid sequence by U+FFFD",
     }
 
 
@@ -324,7 +342,7 @@ def test_json_files_named_like_splits_are_splits() -> None:
         ("a.csv", "messages,calls\n1,2\n2,4\n", False),
         ("a.csv", "input,volts,output\nleft,0.5,2\n", False),
         ("a.csv", 'name,ticket,fare\n"Braund, Mr. Owen Harris",A/5 21171,7.25\n', False),
-        ("a.csv", "colour,shape\ndark red,round\n", False),
+        ("a.csv", "Wort,Übersetzung\nHund,dog\n", True),
         ("a.jsonl", lines({"title": "A long story", "text": "Once upon a time", "messages": 3}), False),
         ("a.jsonl", lines({"body": "Once upon a time", "n": 1}), False),
         ("a.parquet", as_parquet([{"title": "A long story", "text": "Once upon a time"}]), False),

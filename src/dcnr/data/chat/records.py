@@ -91,14 +91,16 @@ def read_conversations(
         if seen and spelled(name, seen) not in seen:
             raise InvalidData(f"{files[0]}: {absent(part, name, seen)}")
     if notes is not None:
-        columns_read = [part if name == part else f"{part} from {name[:60]!r}" for name, part in used.items()]
+        columns_read = [f"{part} from {name[:60]!r}" for name, part in used.items()]
         unused = [name for name in seen if name and name not in used]
         left_out = [named(unused)] if unused else []
         left_out += [path.name for path in paths if len(files) < len(paths) and is_note(path.name)]
         found = {
             "read as": listed([*columns_read, *remarks]),
             "left out": listed(left_out),
-            "replaced": f"{replaced:,} invalid sequences by U+FFFD" if replaced else "",
+            "replaced": f"{replaced:,} invalid {'sequence' if replaced == 1 else 'sequences'} by U+FFFD"
+            if replaced
+            else "",
         }
         notes.update({heading: note for heading, note in found.items() if note})
 
@@ -139,7 +141,7 @@ def _without_notes(paths: Sequence[Path]) -> Sequence[Path]:
 def is_chat(paths: Sequence[Path], columns: Mapping[str, str]) -> bool:
     """Whether files hold examples for a chat model, not plain text or numbers. Only the beginning of the first file is read.
 
-    It is also true for sentences in columns with unknown names, for which :func:`read_conversations` says how to name them.
+    It is also true for columns of text with unknown names, for which :func:`read_conversations` says how to name them.
     """
     files = _without_notes(paths)
     if not files or not all(extension(path) in (*_EXTENSIONS, ".txt") for path in files):

@@ -47,7 +47,7 @@ def resemble_examples(
         return False
     if has_features:
         return len(sentences) > 1
-    return bool(chats or (sentences and (len(texts) > 1 or prompts or answers)))
+    return bool(chats or len(texts) > 1 or texts & (prompts | answers))
 
 
 def _is_text(cell: object) -> bool:

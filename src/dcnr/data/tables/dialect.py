@@ -112,7 +112,8 @@ def dialect_in(path: Path, encoding: str, is_header: Callable[[Sequence[str]], b
     ``is_header`` recognizes expected column names. The first row that has them decides the separator, and the rows above it are titles.
     """
     with closing(lines_of(path, encoding)) as file:
-        lines, size = [], 0
+        lines: list[str] = []
+        size = 0
         while size < LINE_CHARACTERS_MOST and len(lines) < LINES and (line := next(file, "")):
             lines.append(line)
             size += len(line)

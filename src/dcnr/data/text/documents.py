@@ -149,8 +149,8 @@ class Corpus:
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
         resembles, remedy = structure(beginning)
-        if resembles and mentions_chat(beginning):
-            remedy = f"{remedy}. {ADVICE}"
+        if resembles and mentions_chat(beginning) and f'"{TEXT_FIELD}":' not in beginning:
+            remedy = f"use it as chat data. {ADVICE}"
         if resembles and path.suffix.lower() in DATA:
             raise InvalidData(f"{path}: {resembles}: {remedy}")
         self.looks_like = resembles and f"{resembles}, but is read as text; if that is not what you want, {remedy}"
