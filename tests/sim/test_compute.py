@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -28,7 +29,7 @@ class _Split:
 
     def __init__(self, seed: int, hosts: int) -> None:
         plan = scenario(seed)
-        self.recipe: Recipe = plan.recipe
+        self.recipe: Recipe = replace(plan.recipe, lora=None)
         network = analyse(plan.definition)
         self.network: Network = reading(network, self.recipe.columns)
         manifest = dataset(plan.context)

@@ -238,7 +238,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
         process.clock_ppm = clock_ppm
     definition = canonical_json(network.definition)
-    released = plan.released or recipe.lora is not None
+    released = plan.released or any(each.lora for each in plan.recipes)
     nonces = ("the-only-session", "the-other-session")
     clients = [
         TrainingClient(
