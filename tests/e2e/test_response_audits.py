@@ -69,7 +69,8 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
                     token=replica.token,
                     prompt=PROMPT,
                     max_tokens=8,
-                    sampling=m.Sampling(seed=5),
+                    # The logits of this model are so flat that only a low temperature shows the adapter.
+                    sampling=m.Sampling(seed=5, temperature=0.001 if served == "adapter" else 1.0),
                     min_tokens=8,
                     stop=tuple(range(40)),
                 )
