@@ -469,9 +469,9 @@ class Limits:
     piece_quick_s: float = 5.0
     """Time below which a piece shows that its source can upload more at once. Beyond twice as long, it uploads fewer again."""
     piece_slow_s: float = 60.0
-    """Time for a piece from another PNode beyond which the orchestrator helps with its second copy: 1 Mbit/s."""
-    piece_timeout_s: float = 120.0
-    """Deadline for a piece from another PNode, after which it is fetched elsewhere: what a source that stalls costs a PNode."""
+    """Time for a piece from another PNode beyond which the orchestrator helps with its second copy, and a download's last pieces move."""
+    piece_timeout_s: float = 300.0
+    """Deadline for a piece, after which it is fetched elsewhere. A source with two uploads needs 450 kbit/s to meet it."""
     piece_source_avoided_s: float = 600.0
     """Time for which a PNode is not sent to a source again from which a piece has failed."""
     exchange_attempts: int = 3

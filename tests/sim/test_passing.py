@@ -219,13 +219,19 @@ def test_sources_that_send_wrong_bytes_or_none_are_avoided(kind: str) -> None:
     assert 1.5 < club.copies() <= 2
 
 
-def test_a_source_that_stalls_costs_one_deadline() -> None:
+def test_a_source_that_stalls_costs_less_than_a_deadline_more() -> None:
     club = Club()
     club.finish(club.join(line=Bandwidth(up_bytes_per_s=1.0, down_bytes_per_s=1.25e6)))
     pnodes = club.join(3)
-    assert club.finish(pnodes) < LIMITS.piece_timeout_s + 2 * COPY_S
+    assert club.finish(pnodes) < LIMITS.piece_timeout_s + COPY_S
     assert complete(pnodes)
     assert club.copies() == 2
+
+
+def test_slow_uplinks_cost_the_founder_no_more_than_its_second_copy() -> None:
+    club, slow = Club(), Bandwidth(up_bytes_per_s=125e3, down_bytes_per_s=1.25e6)
+    club.finish(club.join(5, line=slow))
+    assert club.copies() <= 2
 
 
 def test_recipients_that_stall_do_not_block_the_founder() -> None:

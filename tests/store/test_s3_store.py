@@ -27,6 +27,8 @@ from dcnr.errors import AlreadyExists, NotFound, Refused, StoreError, StoreFull,
 from dcnr.ids import Sha256
 from dcnr.runtime.ports import Store
 from dcnr.session import tokens
+from dcnr.session.pieces import Piece
+from dcnr.session.release import weights_key
 from dcnr.store import s3_errors
 from dcnr.store.opening import examine_store, open_store
 from dcnr.store.s3 import S3Store
@@ -155,6 +157,16 @@ class TestSignedAddresses:
         assert short is not None
         while await asyncio.to_thread(gives, short):
             pass
+
+    async def test_a_piece_of_a_release_is_a_range_of_its_object(
+        self, bucket: str, environment: dict[str, str]
+    ) -> None:
+        store, name = await open_store(f"s3://{bucket}/p", environment), sha256_of(b"weights")
+        await store.create(weights_key(name), b"weights")
+        piece = Piece(sha256=name, offset=2, size_bytes=4)
+        signed = await DataService(store, b"s" * 16, lambda: 100.0).signed_object(piece.key, "")
+        assert signed is not None
+        assert await asyncio.to_thread(fetch, signed[1], signed[0], piece.offset) == b"ight"
 
     async def test_the_data_service_gives_them_against_its_tokens(
         self, bucket: str, environment: dict[str, str]

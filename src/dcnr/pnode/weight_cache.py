@@ -31,6 +31,9 @@ from dcnr.machine import (
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 
+_WHOLE = -1
+"""The offset under which the installation of a complete object is listed among its running transfers."""
+
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Need:
@@ -44,7 +47,8 @@ class Need:
     """Called once, when the objects can be read or downloaded whole; or with the reason why the disk cannot take them."""
     progress: Callable[[float], None] = lambda share: None
     """Called with the share of the bytes that has arrived."""
-    missing: list[Sha256] = field(default_factory=list)
+    missing: dict[Sha256, None] = field(default_factory=dict)
+    missing_bytes: int = 0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -162,14 +166,15 @@ class WeightCache:
         if event.problem:
             self.problem, self._problem_until = event.problem, Instant(now + self._limits.home_report_s)
         for need in self._reserving.pop(event.id):
-            need.missing = [sha256 for sha256 in need.objects if sha256 not in self._cached]
+            need.missing = {sha256: None for sha256 in need.objects if sha256 not in self._cached}
             if not need.wanted():
                 continue
             if not need.missing or event.problem or need.peer not in self._trackers:
                 need.then(event.problem if need.missing else "")
                 continue
             for sha256 in need.missing:
-                self._partial.setdefault(sha256, _PartialObject(size_bytes=need.objects[sha256]))
+                begun = self._partial.setdefault(sha256, _PartialObject(size_bytes=need.objects[sha256]))
+                need.missing_bytes += begun.size_bytes - sum(begun.arrived.values())
             self._waiting.append(need)
             self._changed = True
 
@@ -252,7 +257,7 @@ class WeightCache:
         if failure and not order.source:  # The download of the whole object will tell its user what is wrong.
             self._give_up(sha256)
             return
-        needs = [need for need in self._waiting if sha256 in need.objects]
+        needs = [need for need in self._waiting if sha256 in need.missing]
         report = m.PieceFetched(sha256=sha256, offset=order.offset, source=order.source, failure=failure)
         for peer in dict.fromkeys(need.peer for need in needs):
             if self._trackers.get(peer):
@@ -261,17 +266,16 @@ class WeightCache:
             return
         partial_object.arrived[order.offset] = order.size_bytes
         for need in needs:
-            left = (self._partial[each] for each in need.missing)
-            left_bytes = sum(each.size_bytes - sum(each.arrived.values()) for each in left)
-            need.progress(1 - left_bytes / sum(need.objects.values()))
+            need.missing_bytes -= order.size_bytes
+            need.progress(1 - need.missing_bytes / sum(need.objects.values()))
         if sum(partial_object.arrived.values()) >= partial_object.size_bytes:
             id = self._ids.next()
-            partial_object.running[-1] = id, PeerId("")
+            partial_object.running[_WHOLE] = id, PeerId("")
             self._transfers[id] = partial(self._installed, sha256)
             self._out.append(InstallWeights(id=id, sha256=sha256))
 
     def _installed(self, sha256: Sha256, failure: str) -> None:
-        del self._partial[sha256].running[-1]
+        del self._partial[sha256].running[_WHOLE]
         if not failure:
             self._cached[sha256] = None
         self._end(sha256)
@@ -288,7 +292,7 @@ class WeightCache:
             self._stop(id)
         needs = [need for need in self._waiting if sha256 in need.missing]
         for need in needs:
-            need.missing.remove(sha256)
+            del need.missing[sha256]
         self._waiting = [need for need in self._waiting if need.missing]
         for need in needs:
             if not need.missing and need.wanted():

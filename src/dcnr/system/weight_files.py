@@ -62,8 +62,7 @@ class WeightFiles:
             file.write(data)
 
     def read(self, piece: Piece) -> bytes | None:
-        # The partial file first, because it may become the whole one between the two attempts.
-        for suffix in (_PARTIAL, _WHOLE):
+        for suffix in (_WHOLE, _PARTIAL, _WHOLE):  # The partial file may become the whole one in between.
             with suppress(FileNotFoundError), self.path(piece.sha256, suffix).open("rb") as file:
                 file.seek(piece.offset)
                 if len(data := file.read(piece.size_bytes)) == piece.size_bytes:

@@ -30,7 +30,7 @@ _DOWNLOADS = 4
 _CANDIDATES = 16
 """Number of pieces among which the rarest is chosen. The newest are looked at, which the origin has sent last."""
 _FAILURES = 3
-"""Consecutive failed downloads after which a PNode may use the origin for any piece, because its own connection may be the cause."""
+"""Consecutive failed downloads after which a PNode gets its next piece from the origin, because its own connection may be the cause."""
 _CROWD = 8
 """Concurrent uploads of the origin beyond which their deadlines grow in proportion, because they share its uplink."""
 _COPIES = 2
@@ -94,10 +94,11 @@ class _Member(_Source):
     avoided: dict[PeerId, Instant] = field(default_factory=dict)
     """Sources from which a download of this PNode has failed, each with the time until which it gets no order for them."""
     failures: int = 0
-    """Number of this PNode's downloads that have failed since it last got a piece from a PNode."""
+    """Number of this PNode's recent failed downloads. It then gets one at a time, so that it cannot occupy many sources."""
 
     def can_read(self, source: _Member) -> bool:
-        return not source.route.serves.isdisjoint(self.route.reads) and source.peer not in self.avoided
+        reaches = not source.route.serves.isdisjoint(self.route.reads)
+        return reaches and source.peer not in self.avoided and self.failures < _FAILURES
 
 
 class Swarm:
@@ -134,7 +135,7 @@ class Swarm:
             self.update(peer, Route(), 0, 0)
             del self._members[peer]
 
-    def fetched(self, peer: PeerId, piece: int, source: PeerId, *, failed: bool) -> None:
+    def fetched(self, peer: PeerId, piece: int, source: PeerId, size_bytes: int, *, failed: bool) -> None:
         """Takes the outcome of a download, which may be one that was replaced or repeated, and orders what has become possible."""
         member = self._members.get(peer)
         if member is None or not member.wants >> piece & 1:
@@ -147,10 +148,9 @@ class Swarm:
         else:
             member.has |= 1 << piece
             if order is not None:
-                self._adapt(order)
+                self._adapt(order, size_bytes)
                 self._end(member, piece)
-                if source != ORIGIN:
-                    member.failures = 0
+                member.failures = max(min(member.failures, _FAILURES) - 1, 0) if source == ORIGIN else 0
             self._file(member)
         self._offer(member)
         if order is not None and isinstance(order.source, _Member):
@@ -160,13 +160,16 @@ class Swarm:
             self._use_origin()
 
     def check(self) -> None:
-        """Replaces the downloads that have missed their deadline, and lets failed sources be tried again."""
+        """Replaces the downloads that have missed their deadline, or are slow and the last ones. Lets failed sources be tried again."""
         now, crowd = self._now(), (self._to_direct.sending + self._to_others.sending) / _CROWD
         for member in self._members.values():
             member.avoided = {peer: until for peer, until in member.avoided.items() if until > now}
+            ending = not member.lacks and not member.failures
             for piece, order in list(member.orders.items()):
                 if order.source.peer == ORIGIN:
                     order.timeout_s = max(order.timeout_s, crowd * self._limits.piece_timeout_s)
+                elif ending and self._origin_of(member).sent[piece] < _COPIES:
+                    order.timeout_s = self._limits.piece_slow_s
                 if order.overdue or now < order.at + order.timeout_s:
                     continue
                 if isinstance(order.source, _Member):
@@ -209,20 +212,19 @@ class Swarm:
 
     def _use_origin(self) -> None:
         """Orders from the origin what no PNode can pass on, one piece for each recipient in turn."""
-        elsewhere: dict[tuple[Route, tuple[PeerId, ...]], int] = {}
+        elsewhere: dict[tuple[Route, tuple[PeerId, ...], int], int] = {}
         waiting = [*self._hungry[0], *self._hungry[1]]
         for member in waiting:
-            local, direct = _MACHINE in member.route.reads, member.route.direct
-            origin = self._to_local if local else self._to_direct if direct else self._to_others
+            origin, direct = self._origin_of(member), member.route.direct
             # Few uploads at once finish sooner, and are passed on sooner. A PNode that cannot pass them on always gets one.
             if origin.sending >= origin.slots and (direct or any(o.source is origin for o in member.orders.values())):
                 continue
             if not self._is_hungry(member):
                 continue
-            view = member.route, tuple(member.avoided)
+            view = member.route, tuple(member.avoided), member.failures
             if view not in elsewhere:
                 elsewhere[view] = self._obtainable(member)
-            pieces = member.lacks if member.failures >= _FAILURES else member.lacks & ~elsewhere[view]
+            pieces = member.lacks & ~elsewhere[view]
             piece = (pieces & -pieces).bit_length() - 1
             if not pieces and origin.sending < origin.slots and self._is_slow(member):
                 piece = next((each for each in _newest(member.lacks) if origin.sent[each] < _COPIES), -1)
@@ -232,6 +234,11 @@ class Swarm:
                 waiting.append(member)
                 if member.route.serves:
                     elsewhere.clear()
+
+    def _origin_of(self, member: _Member) -> _Origin:
+        if _MACHINE in member.route.reads:
+            return self._to_local
+        return self._to_direct if member.route.direct else self._to_others
 
     def _obtainable(self, member: _Member) -> int:
         """Returns the pieces that a PNode can get from other PNodes, now or after these have downloaded them."""
@@ -278,10 +285,10 @@ class Swarm:
         self._end(member, piece)
         self._file(member)
 
-    def _adapt(self, order: _Order) -> None:
+    def _adapt(self, order: _Order, size_bytes: int) -> None:
         """Gives a source another upload slot if it has used all and was quick, and takes one away if it was not."""
         source, took_s, limits = order.source, self._now() - order.at, self._limits
-        if took_s < limits.piece_quick_s and source.sending >= source.slots:
+        if took_s < limits.piece_quick_s * size_bytes / limits.piece_bytes and source.sending >= source.slots:
             source.slots = min(source.slots + 1, _SLOTS_MOST)
         elif took_s > 2 * limits.piece_quick_s:
             source.slots = max(source.slots // 2, limits.passed_at_once)
@@ -296,7 +303,7 @@ class Swarm:
         member.lacks = member.wants & ~member.has & ~sum(1 << piece for piece in member.orders)
         for turn in (*self._hungry, self._idle):
             turn.pop(member, None)
-        if member.lacks and len(member.orders) < _DOWNLOADS:
+        if member.lacks and len(member.orders) < (1 if member.failures else _DOWNLOADS):
             self._hungry[not member.route.direct or member.failures > 0][member] = None
         if member.has and member.route.serves and member.sending < member.slots:
             self._idle[member] = None

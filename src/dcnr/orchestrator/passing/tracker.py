@@ -58,7 +58,8 @@ class WeightTracker:
             return
         if not message.failure:
             cache.has |= 1 << number
-        self._swarm.fetched(peer, number, message.source, failed=bool(message.failure))
+        size_bytes = self._pieces[number][0].size_bytes
+        self._swarm.fetched(peer, number, message.source, size_bytes, failed=bool(message.failure))
 
     def forget(self, peer: PeerId) -> None:
         """Forgets a PNode whose link has closed or is new. Orders may be lost, and it reports its cache again."""
@@ -99,7 +100,10 @@ class WeightTracker:
         node = self._effects.nodes.get(peer)
         if node is None or not node.usable:
             return Route()
-        return Route.of(node.descriptor.addresses, local=node.local, shares=node.available)
+        limits = self._effects.limits
+        least = limits.passed_at_once * limits.piece_bytes / limits.piece_timeout_s
+        in_time = not 0 < node.capabilities.upload_limit_bytes_per_s < least  # Else its uploads would be wasted.
+        return Route.of(node.descriptor.addresses, local=node.local, shares=node.available and in_time)
 
     def _update(self, peer: PeerId, cache: _Cache) -> None:
         self._swarm.update(peer, cache.route, cache.has, cache.wants if cache.route.reads else 0)

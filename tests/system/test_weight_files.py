@@ -1,0 +1,84 @@
+"""The files of a PNode's weight cache, and the pieces that PNodes and data services read from them."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.dataservice.snapshot_store import SnapshotStore
+from dcnr.errors import CorruptObject, NotFound, Refused
+from dcnr.ids import Sha256
+from dcnr.session.pieces import cut, piece_token
+from dcnr.system.home import HomeFolder
+from dcnr.system.weight_files import WeightFiles
+
+OBJECTS = {Sha256(hashlib.sha256(data).hexdigest()): data for data in (os.urandom(1000) for _ in range(4))}
+A, B, C, D = OBJECTS
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> WeightFiles:
+    files = WeightFiles(tmp_path / "cache")
+    for age, sha256 in enumerate((A, B, C)):
+        os.utime(files.keep(sha256, OBJECTS[sha256]), (age, age))
+    return files
+
+
+def test_the_least_recently_used_objects_that_are_not_in_use_make_room(files: WeightFiles) -> None:
+    files.limit_bytes = 3000
+    assert files.reserve({D: 1000}, (A,)) == ((C, A), "")
+    files.limit_bytes = 0
+    assert files.reserve({}, (A,)) == ((A,), "")
+
+
+def test_a_full_disk_evicts_and_then_says_what_is_missing(files: WeightFiles, tmp_path: Path) -> None:
+    objects, problem = files.reserve({D: 2 * shutil.disk_usage(tmp_path).total}, (A,))
+    assert objects == (A,)
+    assert problem.startswith("the disk of its home folder is too full for the model: its weights need ")
+
+
+def test_only_pieces_that_make_up_the_object_are_installed(files: WeightFiles) -> None:
+    first, second = cut(D, 1000, 600)
+    files.write(second, OBJECTS[D][600:])
+    assert files.read(second) == OBJECTS[D][600:]
+    assert files.reserve({D: 1000}, ())[0] == (A, B, C)
+    with pytest.raises(CorruptObject):
+        files.install(D)
+    assert files.verified(D) is files.read(second) is None
+    for piece in (second, first):
+        files.write(piece, OBJECTS[D][piece.offset : piece.end])
+    files.install(D)
+    assert Path(files.verified(D) or "").read_bytes() == OBJECTS[D]
+
+
+def test_a_damaged_object_is_deleted_instead_of_used(files: WeightFiles) -> None:
+    files.path(A).write_bytes(OBJECTS[B])
+    assert files.verified(A) is None
+    assert not files.path(A).exists()
+
+
+def test_abandoned_pieces_are_deleted(files: WeightFiles) -> None:
+    files.write(piece := cut(D, 1000, 600)[0], OBJECTS[D][:600])
+    files.reserve({}, (D,))
+    assert files.read(piece)
+    files.reserve({}, ())
+    assert files.read(piece) is None
+
+
+async def test_a_pnode_serves_a_piece_only_against_the_token_of_its_object(tmp_path: Path) -> None:
+    home = HomeFolder(tmp_path)
+    home.weights.keep(A, OBJECTS[A])
+    store, key = SnapshotStore(home, LIMITS), cut(A, 1000, 600)[1].key
+    size, chunks = await store.get_object(key, piece_token(store.secret, A), 100)
+    assert (size, b"".join([chunk async for chunk in chunks])) == (400, OBJECTS[A][700:])
+    for token in ("", piece_token(store.secret, B), piece_token(b"of another start", A)):
+        with pytest.raises(Refused):
+            await store.get_object(key, token)
+    with pytest.raises(NotFound):
+        await store.get_object(cut(A, 2000, 600)[1].key, piece_token(store.secret, A))
+    home.close()
