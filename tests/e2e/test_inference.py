@@ -14,6 +14,7 @@ from dcnr.client.inference import Answers
 from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
+from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.protocol.messages import Sampling
 from dcnr.runtime.supervisor import LocalNetwork
@@ -21,6 +22,8 @@ from dcnr.session.events import StepDone
 from tests.e2e.test_releases import Half
 
 MODEL = analyse(dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=300, context=120).definition()).definition
+SHORT = with_context(analyse(MODEL), 32).definition
+"""The same model with a declared input that is shorter than the prompt."""
 PROMPT = tuple(range(20, 60))
 SAMPLING = Sampling(temperature=1.0, top_p=0.9, repetition_penalty=1.1)
 LENGTH = 80
@@ -45,7 +48,7 @@ async def tokens(answers: Answers, position: int = 0, happens: Callable[[], obje
 async def test_no_token_changes_when_processes_are_killed(tmp_path: Path) -> None:
     with LocalNetwork(tmp_path / "network", 3, 1) as local:
         async with dcnr.AsyncClient(local.address) as net:
-            await net.add_release(Half(MODEL, b""), name="words")
+            await net.add_release(Half(SHORT, b""), name="words")
             async with net.answers("words") as answers:
                 whole = await tokens(answers)
                 assert len(whole) == LENGTH
@@ -67,15 +70,17 @@ async def test_no_token_changes_when_processes_are_killed(tmp_path: Path) -> Non
 
 
 async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Path) -> None:
-    whole = memory(rewritten(analyse(MODEL), SERVING), "fp16", LIMITS)
+    model = with_context(analyse(MODEL), 80).definition  # The response is longer.
+    whole = memory(rewritten(analyse(model), SERVING), "fp16", LIMITS)
     size = whole.fixed + whole.least
     with LocalNetwork(tmp_path / "network", 2, 1, memory_bytes=size - 1) as local:
         async with dcnr.AsyncClient(local.address) as net:
-            await net.add_release(Half(MODEL, b""), name="words")
+            await net.add_release(Half(model, b""), name="words")
             async with net.answers("words") as answers:
                 split = await tokens(answers)
+                assert len(split) == LENGTH
                 assert [len(node.servings) for node in await net.nodes()] == [1, 1]
-                local._memory_bytes = size
+                local._memory_bytes = 2 * size
                 local.start_pnode()
                 local.kill(0)
                 assert await tokens(answers) == split

@@ -21,7 +21,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ANSWER, ResponseReceipt
-from tests.e2e.test_inference import MODEL, PROMPT
+from tests.e2e.test_inference import PROMPT, SHORT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
 
@@ -54,7 +54,7 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
         async with dcnr.AsyncClient(local.address) as net:
             for peer in (trusted, liar):
                 await net.drain(peer)
-            await net.add_release(Half(MODEL, b""), name="words")
+            await net.add_release(Half(SHORT, b""), name="words")
             module = "base_model.model.model.layers.0.self_attn.v_proj"
             a, b = np.random.default_rng(0).normal(size=(2, 32, 32)).astype("f4")
             tensors = {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}

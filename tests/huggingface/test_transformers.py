@@ -14,7 +14,9 @@ import tokenizers
 from dcnr.errors import InvalidData
 from dcnr.huggingface import read_pretrained, write_pretrained
 from dcnr.model import templates
+from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.positions import with_context
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Constant, Recipe
 from tests.huggingface.logits import logits
@@ -141,6 +143,27 @@ def test_there_and_back(case, make, transformers, tmp_path):
     np.testing.assert_allclose(expected(again, tokens), wanted, atol=1e-5)
     assert again.generation_config.eos_token_id == 2
     assert read_pretrained(tmp_path / "ours", name="same", context=CONTEXT).definition == read.definition
+
+
+@pytest.mark.parametrize("case", ["mistral", "gemma 3", "qwen2, yarn", "gpt2"])
+def test_a_short_row_length_leaves_serving_all_positions(case, make):
+    import torch
+
+    from dcnr.inference.decoder import Decoder
+
+    model_type, config = CASES[case]
+    model, folder = make(model_type, config | {"n_positions" if case == "gpt2" else "max_position_embeddings": 200})
+    read = read_pretrained(folder, context=4)
+    weights = {
+        f"{vnode}.{name.removeprefix('param.')}": torch.tensor(value)
+        for vnode, data in read.weights()
+        for name, value in tensors_of(data).items()
+    }
+    decoder, tokens = Decoder(analyse(read.definition), weights, precision="float32"), drawn(200)
+    rows = [(0, position, token) for position, token in enumerate(tokens[0].tolist())]
+    found = torch.cat([decoder.step(rows[first : first + 50])[0] for first in range(0, 200, 50)])
+    np.testing.assert_allclose(found, expected(model, tokens)[0], atol=1e-4)
+    assert all(not node.config.get("window") for node in with_context(analyse(read.definition), 4).definition.nodes)
 
 
 EDITED = {

@@ -321,6 +321,16 @@ def test_a_client_that_goes_while_its_token_is_drawn_does_not_keep_the_next_one_
     assert not bench.handles
 
 
+def test_a_release_reads_no_more_tokens_than_its_input_has() -> None:
+    bench = a_trained_generator()
+    bench.owner.record = replace(bench.owner.record, context=0)
+    (length,) = bench.owner.served.definition.inputs[0].shape
+    wanted = m.Generate(target="words", prompt=(1,) * 99, max_tokens=1, temperature=0.0, top_p=1.0, seed=0)
+    bench.serving.generate(1, wanted, bench.owner)
+    bench.settle()
+    assert bench.opened[-1][1].inline[0].shape == (1, length)
+
+
 def test_a_long_text_lets_short_ones_take_their_turns() -> None:
     bench = a_trained_generator()
     for prompt, most in ((1, 4), (2, 1), (3, 2)):

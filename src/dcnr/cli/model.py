@@ -170,11 +170,12 @@ def show(
 
 def _lengths(model: Network) -> dict[str, str]:
     """The field of ``dcnr model show`` with a language model's positions and default row length; none for other models."""
-    from dcnr.model.inference_memory import declared_length
-    from dcnr.model.positions import positions
+    from dcnr.model.positions import declared_length, positions
 
     most = positions(model)
-    return {"positions": f"{most:,}; sessions train on {declared_length(model):,} by default"} if most else {}
+    return (
+        {"positions": f"{most:,}; sessions train on {declared_length(model.definition):,} by default"} if most else {}
+    )
 
 
 @app.command("analyze")

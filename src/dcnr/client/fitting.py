@@ -22,9 +22,10 @@ from dcnr.ids import DatasetId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
+from dcnr.model.positions import declared_length
 from dcnr.session.columns import Choice, applied, made_of_several
 from dcnr.session.dataset import Column, Manifest, listed
-from dcnr.session.fit import columns_for, context_of, conversions, declared_length, fitted
+from dcnr.session.fit import columns_for, context_of, conversions, fitted
 from dcnr.session.numbering import Learned
 from dcnr.session.recipe import Recipe
 

@@ -16,9 +16,10 @@ from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import NetworkId, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, from_canonical_json
-from dcnr.model.inference_memory import declared_length, max_context, memory
+from dcnr.model.inference_memory import max_context, memory
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
+from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import LONG_CONTEXT
 from dcnr.session.release import Release
@@ -60,7 +61,7 @@ class Model:
 def expected_context(network: Network, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
     """The context length with which the trusted PNode with most free memory would serve a model; if none can, the least of a replica."""
     if why_no_kv_cache(network):
-        return declared_length(network)
+        return declared_length(network.definition)
     needs = memory(network, precision, limits)
     lengths = [
         min(needs.context(free), needs.longest if LONG_CONTEXT in node.capabilities.features else needs.declared)

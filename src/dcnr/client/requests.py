@@ -19,6 +19,7 @@ from dcnr.inference.special_tokens import end_tokens
 from dcnr.inference.validation import fitting_tokens
 from dcnr.membership.invite import Invite
 from dcnr.model.graph import Definition, from_canonical_json
+from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import Signed
 from dcnr.session.dataset import tokenizer_key
@@ -330,7 +331,7 @@ class Requests:
     async def uncached_context(self, info: m.SessionInfo | ReleaseInfo) -> int:
         """The context length of generation without a KV cache, in tokens: the model's declared input length."""
         _, definition = await self.network(info.release.network if isinstance(info, ReleaseInfo) else info.network)
-        return next((entry.shape[0] for entry in definition.inputs if len(entry.shape) == 1), 0)
+        return declared_length(definition)
 
     def answers(self, target: str, precision: str = "") -> Answers:
         """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.

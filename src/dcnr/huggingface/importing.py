@@ -28,7 +28,7 @@ from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
-"""Default cap on the context length. Many models take far longer sequences, for which most machines lack memory in training."""
+"""Cap on the default row length of sessions. Many models take far longer sequences, for which most machines lack memory in training."""
 _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
 """Name suffixes of the buffers in old files, which are not weights and are ignored."""
 

@@ -9,6 +9,7 @@ from dcnr.config import Limits
 from dcnr.ids import VNodeId
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
+from dcnr.model.positions import declared_length
 from dcnr.model.positions import positions as positions_of
 
 
@@ -53,7 +54,7 @@ def memory(
     """Estimates the memory to serve ``vnodes`` (``None`` = all) of a rewritten model. ``positions``: the fixed KV cache size of a pipeline
     stage, in tokens. ``context``: the longest sequence; 0 = as the model allows."""
     weights, position = serving_bytes(network, precision, vnodes)
-    position, declared, longest = max(position, 1), declared_length(network), context or max_context(network)
+    position, declared, longest = max(position, 1), declared_length(network.definition), context or max_context(network)
     if positions:
         least = most = positions + kv_capacity(longest)
     else:
@@ -69,14 +70,9 @@ def memory(
     )
 
 
-def declared_length(network: Network) -> int:
-    """The length of a language model's input, in tokens: the default row length of its sessions."""
-    return next((entry.shape[0] for entry in network.definition.inputs if len(entry.shape) == 1), 0)
-
-
 def max_context(network: Network) -> int:
     """The longest sequence that a model is served with: its positions, or its declared input length if no node states any."""
-    return positions_of(network) or declared_length(network)
+    return positions_of(network) or declared_length(network.definition)
 
 
 def kv_capacity(length: int) -> int:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from dcnr.errors import InvalidNetwork
 from dcnr.model.analysis import analyse
-from dcnr.model.graph import InputSpec
+from dcnr.model.graph import Definition, InputSpec
 from dcnr.model.network import Network
 from dcnr.model.node_type import TensorSpec
 
@@ -18,6 +18,11 @@ def positions(network: Network) -> int | None:
     return min((limit for limit in limits if isinstance(limit, int)), default=None)
 
 
+def declared_length(definition: Definition) -> int:
+    """Returns the sequence length of a model's first input; 0 if it has no axis."""
+    return next(iter(definition.inputs[0].shape), 0)
+
+
 def with_context(network: Network, context: int) -> Network:
     """Returns the model, under the same id, with inputs of ``context`` tokens. Raises :class:`InvalidNetwork` if it cannot have them."""
     given = network.definition
@@ -25,10 +30,14 @@ def with_context(network: Network, context: int) -> Network:
         raise InvalidNetwork([f"context: model {given.name!r} does not read sequences of tokens, so it has none"])
     if context > (most := positions(network) or context):
         raise InvalidNetwork([f"context: found {context}, expected at most {most}, the positions of {given.name!r}"])
-    if all(entry.shape == (context,) for entry in given.inputs):
+    # A sliding window that no row leaves only costs time and memory.
+    windows = {node.id: node.config.get("window") for node in given.nodes if node.type == "attention"}
+    idle = {id for id, window in windows.items() if isinstance(window, int) and window >= context}
+    if not idle and all(entry.shape == (context,) for entry in given.inputs):
         return network
     inputs = tuple(replace(entry, shape=(context,)) for entry in given.inputs)
     nodes = tuple(replace(node, input_shapes=None, output_shapes=None) for node in given.nodes)
+    nodes = tuple(replace(node, config={**node.config, "window": None}) if node.id in idle else node for node in nodes)
     changed = analyse(replace(given, inputs=inputs, nodes=nodes))
     return replace(changed, id=network.id, rewrites=network.rewrites, heads=network.heads)
 

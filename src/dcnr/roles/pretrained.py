@@ -23,7 +23,7 @@ def pretrained(
     """``dcnr.pretrained``: a published model or LoRA adapter, of which ``net.add_release`` makes a release.
 
     ``source``: a folder, or the name OWNER/NAME or the address of a model on the Hugging Face Hub. What the cache of ``huggingface_hub``
-    lacks is downloaded. ``context``: sequence length; by default as many as the model can read, but at most 1,024. ``revision``: a
+    lacks is downloaded. ``context``: default row length of sessions; by default the model's positions, but at most 1,024. ``revision``: a
     branch, tag or commit on the hub. ``on_progress`` is called with what is being done, the bytes that are done, and all bytes.
 
     Raises :class:`~dcnr.errors.InvalidNetwork` for a model that is not supported, :class:`~dcnr.errors.InvalidData` for missing or

@@ -10,7 +10,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes, top_k_problem
 from dcnr.model.network import Network
-from dcnr.model.positions import with_context
+from dcnr.model.positions import declared_length, with_context
 from dcnr.model.rewrite import as_written
 from dcnr.session.columns import AvailableColumns, Choice, Pairs, applied, choose, converts, described, misfit, missing
 from dcnr.session.dataset import Column, Manifest, input_column, token_columns
@@ -36,11 +36,6 @@ def fitted(recipe: Recipe, manifest: Manifest) -> Recipe:
 def sized(network: Network, context: int) -> Network:
     """Returns the model with input rows of ``context`` tokens; 0 = as declared. Raises :class:`InvalidNetwork` if it cannot have them."""
     return with_context(network, context) if context else network
-
-
-def declared_length(definition: Definition) -> int:
-    """Returns the sequence length of a model's first input; 0 if it has no axis."""
-    return next(iter(definition.inputs[0].shape), 0)
 
 
 def row_length(definition: Definition, manifest: Manifest) -> int:

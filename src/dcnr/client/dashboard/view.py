@@ -127,7 +127,7 @@ class DashboardState:
             if (record := run.record) is not None and record.tokenizer and run.info.committed_step:
                 title = f"{run.info.name or run.info.shown_model} (step {run.info.committed_step:,})"
                 chat = chats.get(release_in(record.init), False)
-                yield {"model": id, "title": title, "chat": chat, "context": record.context or record.recipe.context}
+                yield {"model": id, "title": title, "chat": chat}
         for info in sorted(self.releases, key=lambda info: (not info.current, -info.added_unix_s)):
             if info.release.reads:
                 title = info.release.name + f" ({CURRENT})" * info.current

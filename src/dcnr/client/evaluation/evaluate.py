@@ -21,10 +21,10 @@ from dcnr.errors import InvalidData, NotFound, NotInThisVersion, UnknownName, Us
 from dcnr.ids import SessionId
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.positions import declared_length
 from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.columns import Wanted
-from dcnr.session.fit import declared_length
 from dcnr.session.numbering import Learned
 from dcnr.session.record import Record
 
@@ -108,7 +108,7 @@ async def _find(client: Requests, name: str) -> _Target:
             raise NotFound(f"session {session} has no checkpoint of step {step}, only of {', '.join(map(str, kept))}")
         model = replace(await numbering.learned(client, info.session), name=session)
         row_length = Record.from_bytes(info.record).context or declared_length(model.definition)
-        step = step or info.committed_step
+        step = info.committed_step if step is None else step
         target = _Target(name=name, model=model, row_length=row_length, session=info.session, step=step)
     instead = "`dcnr session validate` evaluates any session on its own held-out examples"
     if not model.tokenizer:

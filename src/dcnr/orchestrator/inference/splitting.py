@@ -10,10 +10,11 @@ from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.inference_memory import declared_length, kv_capacity, kv_length
+from dcnr.model.inference_memory import kv_capacity, kv_length
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
+from dcnr.model.positions import declared_length
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
 from dcnr.protocol import messages as m
@@ -69,7 +70,7 @@ def layout_of(network: Network, precision: str) -> ModelLayout:
         row_bytes=row_bytes,
         weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
-        declared=declared_length(network),
+        declared=declared_length(network.definition),
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -50,7 +51,6 @@ from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
-from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.log import Base, Extension, SessionState, definition_key
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
@@ -249,7 +249,8 @@ class Clients:
         """Resolves a release, session or model name to the newest weights that inference replicas can load; or ``SESSION@STEP``."""
         await self.releases.fresh()
         release = self.releases.named(target)
-        target, wanted = checkpoint_named(target) if release is None else (target, None)
+        pinned = re.fullmatch(r"(.+)@([1-9][0-9]{0,17})", target)
+        target, wanted = (pinned[1], int(pinned[2])) if pinned else (target, None)
         if release is not None:
             owner = self._without_session(await self.releases.network(release), release)
         else:

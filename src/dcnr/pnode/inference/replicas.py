@@ -11,9 +11,10 @@ from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import declared_length, max_context, memory
+from dcnr.model.inference_memory import max_context, memory
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.memory import mb
+from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
@@ -154,7 +155,7 @@ class LocalReplicas:
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the definition cannot be used: {error}"
         if not reason:
-            longest = min(message.context or declared_length(network), max_context(network))
+            longest = min(message.context or declared_length(network.definition), max_context(network))
             needs = memory(network, message.precision, limits, own, message.positions, longest)
             least, free = needs.fixed + needs.least, self._hosts.free_bytes()
             if least > free and self._hosts.contributors is not None:

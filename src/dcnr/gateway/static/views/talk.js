@@ -8,7 +8,7 @@ const TOKENS = 96;
 
 function request(model, turns, text) {
   const common = { model: model.model, stream: true };
-  if (!model.chat) return ["v1/completions", { ...common, prompt: text, temperature: 0.8, max_tokens: Math.min(TOKENS, Math.floor((model.context ?? 2 * TOKENS) / 2)) }];
+  if (!model.chat) return ["v1/completions", { ...common, prompt: text, temperature: 0.8, max_tokens: TOKENS }];
   const before = turns.filter((turn) => turn.model === model.model && !turn.error);
   const messages = before.flatMap((turn) => [{ role: "user", content: turn.text }, { role: "assistant", content: turn.answer }]);
   return ["v1/chat/completions", { ...common, messages: [...messages, { role: "user", content: text }] }];
