@@ -1,6 +1,7 @@
 """``dcnr eval``, the comparison after fine-tuning, and contexts beyond the training length, through real processes."""
 
 import json
+import re
 import urllib.request
 
 import pytest
@@ -69,7 +70,7 @@ def test_training_ends_with_a_comparison_whose_loss_is_that_of_validation(net, t
     assert {(one.question, one.expected) for one in after.samples} < set(PAIRS)
     assert [trained.count(f"\n{label}: ") for label in ("prompt", "expected", "base", "result")] == [3] * 4
     assert "\x1b" not in trained
-    assert trained.endswith("next: dcnr model promote club --name club-v1\n      dcnr chat\n")
+    assert re.search(r"next: dcnr model promote club --name club-v1 .*\n +dcnr chat .*\n$", trained)
 
 
 def test_an_interrupted_comparison_leaves_the_training_a_success(run, trained, monkeypatch):

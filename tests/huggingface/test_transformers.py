@@ -163,6 +163,7 @@ def test_a_short_row_length_leaves_serving_all_positions(case, make):
     rows = [(0, position, token) for position, token in enumerate(tokens[0].tolist())]
     found = torch.cat([decoder.step(rows[first : first + 50])[0] for first in range(0, 200, 50)])
     np.testing.assert_allclose(found, expected(model, tokens)[0], atol=1e-4)
+    assert with_context(analyse(read.definition), 200).definition.inputs[0].shape == (200,)
     assert all(not node.config.get("window") for node in with_context(analyse(read.definition), 4).definition.nodes)
 
 

@@ -7,15 +7,20 @@ from dataclasses import replace
 
 from dcnr.errors import InvalidNetwork
 from dcnr.model.analysis import analyse
-from dcnr.model.graph import Definition, InputSpec
-from dcnr.model.network import Network
+from dcnr.model.graph import Definition, InputSpec, Node
+from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import TensorSpec
 
 
 def positions(network: Network) -> int | None:
     """Returns the longest sequence that a model can read, which is the smallest ``seq_len`` of its nodes; ``None`` = none has one."""
-    limits = (info.settings.get("seq_len") for info in network.vnodes.values())
+    limits = (info.settings.get("seq_len") for info in network.vnodes.values() if not _ignores_positions(info))
     return min((limit for limit in limits if isinstance(limit, int)), default=None)
+
+
+def _ignores_positions(info: VNodeInfo) -> bool:
+    """Whether a node is an embedder without learned positions. Its ``seq_len`` only repeats the input's length, also in imported models."""
+    return info.node.type == "embedder" and info.settings["position_encoding"] != "learned"
 
 
 def declared_length(definition: Definition) -> int:
@@ -30,16 +35,23 @@ def with_context(network: Network, context: int) -> Network:
         raise InvalidNetwork([f"context: model {given.name!r} does not read sequences of tokens, so it has none"])
     if context > (most := positions(network) or context):
         raise InvalidNetwork([f"context: found {context}, expected at most {most}, the positions of {given.name!r}"])
-    # A sliding window that no row leaves only costs time and memory.
-    windows = {node.id: node.config.get("window") for node in given.nodes if node.type == "attention"}
-    idle = {id for id, window in windows.items() if isinstance(window, int) and window >= context}
-    if not idle and all(entry.shape == (context,) for entry in given.inputs):
+    nodes = tuple(_for_rows(network.vnodes[node.id], context) for node in given.nodes)
+    if nodes == given.nodes and all(entry.shape == (context,) for entry in given.inputs):
         return network
     inputs = tuple(replace(entry, shape=(context,)) for entry in given.inputs)
-    nodes = tuple(replace(node, input_shapes=None, output_shapes=None) for node in given.nodes)
-    nodes = tuple(replace(node, config={**node.config, "window": None}) if node.id in idle else node for node in nodes)
+    nodes = tuple(replace(node, input_shapes=None, output_shapes=None) for node in nodes)
     changed = analyse(replace(given, inputs=inputs, nodes=nodes))
     return replace(changed, id=network.id, rewrites=network.rewrites, heads=network.heads)
+
+
+def _for_rows(info: VNodeInfo, context: int) -> Node:
+    """Returns a node with the settings for rows of ``context`` tokens."""
+    node, window = info.node, info.settings.get("window")
+    if _ignores_positions(info) and info.settings["seq_len"] is not None:
+        return replace(node, config={**node.config, "seq_len": context})
+    if node.type == "attention" and isinstance(window, int) and window >= context:
+        return replace(node, config={**node.config, "window": None})  # It would only cost time and memory.
+    return node
 
 
 def trimming(network: Network) -> Network:
