@@ -197,6 +197,42 @@ def test_who_would_make_the_step_longer_by_its_line_gets_nothing() -> None:
         assert len(given(work, A)) > 4 * len(given(work, B))
 
 
+def shares_of(count: int, paces: dict[PeerId, Throughput]) -> list[int]:
+    work = MicrobatchAssignment(1, count, 1)
+    for peer in paces:
+        work.join(peer)
+    assign_microbatches(work, paces, set(paces), Instant(0.0))
+    return [len(given(work, peer)) for peer in paces]
+
+
+def test_a_microbatch_has_one_thread() -> None:
+    many, fast = Throughput(threads=8, seconds=3.0), Throughput(threads=2, seconds=1.0)
+    assert shares_of(2, {A: many, B: fast}) == [0, 2], "although A has the higher throughput"
+    assert shares_of(14, {A: many, B: fast}) == [8, 3]
+
+
+def test_announced_speeds_count_until_one_is_measured_and_when_a_measurement_has_aged() -> None:
+    slow, fast = Throughput(gflops=10.0), Throughput(gflops=100.0)
+    assert shares_of(2, {A: slow, B: fast}) == [0, 1]
+    paces = {A: Throughput(seconds=9.0), B: Throughput(seconds=1.0), C: Throughput(seconds=1.0)}
+    assert shares_of(3, paces)[0] == 0
+    for _ in range(10):
+        paces[A].rested()
+    assert shares_of(3, paces) == [1, 1, 1]
+
+
+@pytest.mark.parametrize(("seconds", "upload_s", "sums"), [(10.0, 1.0, 4), (10.0, 40.0, 1), (0.1, 0.0, 1)])
+def test_an_untrusted_share_is_split_into_sums_if_that_costs_little(seconds: float, upload_s: float, sums: int) -> None:
+    work, paces = MicrobatchAssignment(1, 32, 1), {A: Throughput(threads=2, seconds=seconds, upload_s=upload_s)}
+    work.join(A)
+    workload = work.workloads[A]
+    while work.waiting:
+        assign_microbatches(work, paces, {A}, Instant(0.0), untrusted={A})
+        added = sorted(workload.open.given)
+        assert work.record(A, 1, [m.Sum(number=workload.sum, microbatches=ranges(added), slices=())], added)
+    assert [len(each.given) for each in workload.sums.values()] == [32 // sums] * sums
+
+
 def test_the_sum_of_an_auditor_does_not_count_and_takes_no_other_microbatch() -> None:
     work, paces = MicrobatchAssignment(1, 2, 1), {A: Throughput(seconds=1.0), B: Throughput(seconds=1.0)}
     work.join(A)

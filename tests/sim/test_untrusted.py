@@ -180,14 +180,14 @@ def test_without_a_second_auditor_nobody_is_accused(events):
 
 
 def test_an_audit_waits_for_a_second_auditor_that_lacks_the_weights(events, monkeypatch):
-    rates, since = DataParallelStep.rates, {}
+    speeds, since = DataParallelStep.speeds, {}
 
     def late(step):
         now = step._session.effects.now
         behind = now - since.setdefault(step, now) < 3.0
-        return {peer: rate for peer, rate in rates(step).items() if not (behind and step._trust.is_untrusted(peer))}
+        return {peer: speed for peer, speed in speeds(step).items() if not (behind and step._trust.is_untrusted(peer))}
 
-    monkeypatch.setattr(DataParallelStep, "rates", late)
+    monkeypatch.setattr(DataParallelStep, "speeds", late)
     stats = finished(lambda plan: replace(community("scaled", trusted=1, steps=1)(plan), pnodes=3, speeds=(1.0,) * 3))
     assert (len(stats["quarantined"]), results(events)["unaudited"]) == (1, 0)
 

@@ -52,6 +52,11 @@ class Workload:
         return [number for number in partial.given if number not in self.computed and number not in partial.added]
 
     @property
+    def open(self) -> PartialSum:
+        """The gradient sum to which the contributor currently adds."""
+        return self.sums.get(self.sum) or PartialSum()
+
+    @property
     def idle(self) -> bool:
         return not self.unfinished() and not self.repeated
 
@@ -63,7 +68,7 @@ class Workload:
     @property
     def free(self) -> bool:
         """Whether the contributor has nothing to compute, and no open sum."""
-        return self.idle and not self.sums.get(self.sum, PartialSum()).given
+        return self.idle and not self.open.given
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -296,7 +301,7 @@ class MicrobatchAssignment:
     def order(self, peer: PeerId) -> WorkOrder:
         """The current work order of a contributor."""
         workload = self.workloads[peer]
-        partial = workload.sums.get(workload.sum, PartialSum())
+        partial = workload.open
         return WorkOrder(
             sum=workload.sum,
             compute=ranges(partial.given),
@@ -322,7 +327,7 @@ class MicrobatchAssignment:
     def owed(self, peer: PeerId) -> set[tuple[str, int]]:
         """A contributor's outstanding actions that should take almost no time: write sums, add computed gradients, return microbatches."""
         workload = self.workloads[peer]
-        partial = workload.sums.get(workload.sum, PartialSum())
+        partial = workload.open
         return {
             *(("write", min(each.given)) for each in self.unwritten(peer)),
             *(

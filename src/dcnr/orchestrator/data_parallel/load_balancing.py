@@ -5,18 +5,27 @@ Measured speed decides where something is computed, never what.
 
 from __future__ import annotations
 
+import heapq
 import math
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from statistics import median
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
+from dcnr.protocol.messages import Capabilities
 
 CHUNK_SHARE = 0.5
 """Fraction of its fair share of the unassigned microbatches that a contributor gets at a time. So chunks are large at first and small at
 the end, when the last contributor to finish decides the step time."""
+AUDITED_SUMS = 4
+"""Number of sums into which an untrusted contributor's share of a long step is split. Several auditors then share its audit, and a lost
+auditor costs less."""
+AUDITED_SUM_S, AUDITED_SUM_UPLOADS = 30.0, 10.0
+"""Least time for which such a sum is computed, in seconds and in times for its upload: each costs an upload and a pause of the threads."""
 MICROBATCH_SECONDS = 1e-6, 1e6
 """Bounds to which a contributor's reported seconds per microbatch are clamped."""
 
@@ -28,6 +37,10 @@ class Throughput:
     threads: int = 1
     seconds: float = 0.0
     """Exponential moving average of the contributor's seconds per microbatch; 0 = unknown."""
+    gflops: float = 1.0
+    """The announced speed of one thread."""
+    expected_s: float = 1.0
+    """The seconds per microbatch that follow from ``gflops``."""
     upload_s: float = 0.0
     """Seconds that the contributor needs to upload one gradient sum; 0 = unknown."""
     progress_at: Instant = Instant(0.0)
@@ -40,17 +53,42 @@ class Throughput:
         self.seconds = seconds if not self.seconds else 0.75 * self.seconds + 0.25 * seconds
         self.progress_at = now
 
-    def rate(self, usual_s: float) -> float:
-        """The contributor's microbatches per second, assuming ``usual_s`` per microbatch if nothing was measured."""
-        return self.threads / max(self.seconds or usual_s, 1e-6)
+    def rested(self) -> None:
+        """Doubt a slow measurement after a step without work: otherwise one outlier would keep the contributor idle for ever."""
+        self.seconds = min(self.seconds, 0.75 * self.seconds + 0.25 * self.expected_s)
 
-    def left_s(self, count: int, now: Instant, usual_s: float) -> float:
+    @property
+    def microbatch_s(self) -> float:
+        return self.seconds or self.expected_s
+
+    @property
+    def rate(self) -> float:
+        """The contributor's microbatches per second."""
+        return self.threads / self.microbatch_s
+
+    def duration_s(self, count: int) -> float:
+        """Seconds that the contributor needs for ``count`` microbatches, of which each has one thread."""
+        return math.ceil(count / self.threads) * self.microbatch_s
+
+    def left_s(self, count: int, now: Instant) -> float:
         """Seconds until the contributor should finish ``count`` microbatches; negative if it is late."""
-        return math.ceil(count / self.threads) * (self.seconds or usual_s) - (now - self.progress_at)
+        return self.duration_s(count) - (now - self.progress_at)
 
-    def overdue(self, count: int, now: Instant, usual_s: float) -> bool:
+    def overdue(self, count: int, now: Instant) -> bool:
         """Whether the contributor is late with ``count`` microbatches by more than the time of one."""
-        return self.left_s(count, now, usual_s) < -(self.seconds or usual_s)
+        return self.left_s(count, now) < -self.microbatch_s
+
+
+def thread_gflops(offered: Capabilities) -> float:
+    """The speed that a PNode announces for each of its threads; 1 if that cannot be true."""
+    return offered.gflops / offered.threads if 1e-6 < offered.gflops < 1e9 and offered.threads > 0 else 1.0
+
+
+def _expect(speeds: Collection[Throughput]) -> None:
+    """Derive each contributor's expected time per microbatch from its announced speed, and from what was measured on the others."""
+    gflop = median([each.seconds * each.gflops for each in speeds if each.seconds] or [each.gflops for each in speeds])
+    for speed in speeds:
+        speed.expected_s = min(max(gflop / speed.gflops, MICROBATCH_SECONDS[0]), MICROBATCH_SECONDS[1])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,16 +110,23 @@ def assign_microbatches(
     now: Instant,
     quota: Quota = Quota(),
     busy: Collection[PeerId] = (),
+    untrusted: Collection[PeerId] = (),
 ) -> None:
     """Assign microbatches to contributors that will soon be idle, and close the sums of those that get none. ``able``: contributors that
-    will soon have the weights. ``busy``: contributors that still compute the previous step, whose shares wait for them."""
-    known = [speed.seconds for speed in speeds.values() if speed.seconds]
-    usual_s = sum(known) / len(known) if known else 1.0
+    will soon have the weights. ``busy``: contributors that still compute the previous step, whose shares wait for them. ``untrusted``:
+    contributors whose sums may be audited."""
+    if speeds:
+        _expect(speeds.values())
     left = quota.left(assignment)
     able = {peer for peer in able if not assignment.workloads[peer].auditing and (left > 0 or peer not in quota.peers)}
     if assignment.waiting:
         _give(
-            assignment, {peer: speeds[peer] for peer in assignment.workloads if peer in able}, now, usual_s, quota, busy
+            assignment,
+            {peer: speeds[peer] for peer in assignment.workloads if peer in able},
+            now,
+            quota,
+            busy,
+            untrusted,
         )
     if not assignment.waiting:
         assignment.end_repetitions()
@@ -90,7 +135,7 @@ def assign_microbatches(
             for peer, workload in assignment.workloads.items()
             if workload.idle and peer in able and peer not in quota.peers and peer not in busy
         ]:
-            _repeat(assignment, idle, speeds, now, usual_s)
+            _repeat(assignment, idle, speeds, now)
     for peer, workload in assignment.workloads.items():
         if workload.idle:
             assignment.close(peer)
@@ -100,33 +145,66 @@ def _give(
     assignment: MicrobatchAssignment,
     speeds: Mapping[PeerId, Throughput],
     now: Instant,
-    usual_s: float,
     quota: Quota,
     busy: Collection[PeerId],
+    untrusted: Collection[PeerId],
 ) -> None:
     """Assign microbatches in such shares that all contributors' gradient sums would arrive together. One with a slow uplink therefore stops
     earlier, and one that would make the step longer gets nothing."""
     unfinished = {peer: len(assignment.workloads[peer].unfinished()) for peer in speeds}
-    rates = {peer: (_sending_s(assignment, peer, speed), speed.rate(usual_s)) for peer, speed in speeds.items()}
-    # Nobody is left without work for the sake of one that may hang.
-    prompt = [peer for peer, count in unfinished.items() if not count or not speeds[peer].overdue(count, now, usual_s)]
-    if not prompt:
+    rate = sum(speed.rate for speed in speeds.values())
+    hungry: dict[PeerId, int] = {}
+    """The contributors that need more microbatches, and how many their open sums can take."""
+    for peer, speed in speeds.items():
+        if unfinished[peer] <= speed.threads and peer not in busy:
+            room = _room(assignment, peer, speed, assignment.count / rate) if peer in untrusted else assignment.count
+            hungry |= {peer: room} if room > 0 else {}
+    if not hungry:
         return
-    end_s = _end_s(
-        sorted(rates[peer] for peer in prompt), len(assignment.waiting) + sum(unfinished[peer] for peer in prompt)
-    )
-    shares = {peer: rate * (end_s - sending_s) for peer, (sending_s, rate) in rates.items() if sending_s < end_s}
-    total, left = sum(shares.values()), quota.left(assignment)
-    for peer, share in shares.items():
-        speed = speeds[peer]
-        if assignment.waiting and unfinished[peer] <= speed.threads and peer not in busy:
-            if not unfinished[peer]:
-                speed.progress_at = now
-            count = max(speed.threads, math.ceil(CHUNK_SHARE * len(assignment.waiting) * share / total))
-            if peer in quota.peers:
-                count = min(count, left)
-                left -= count
-            assignment.give(peer, count)
+    # Nobody is left without work for the sake of one that may hang.
+    prompt = {peer: count for peer, count in unfinished.items() if not count or not speeds[peer].overdue(count, now)}
+    shares, left = _shares(assignment, speeds, prompt, now), quota.left(assignment)
+    for peer in filter(shares.__contains__, hungry):
+        speed, share = speeds[peer], shares[peer]
+        if not unfinished[peer]:
+            speed.progress_at = now
+        count = min(share, hungry[peer], max(speed.threads, math.ceil(CHUNK_SHARE * share)))
+        if peer in quota.peers:
+            count = min(count, left)
+            left -= count
+        assignment.give(peer, count)
+
+
+def _room(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput, step_s: float) -> int:
+    """Returns how many more microbatches an untrusted contributor's open sum takes. A full one is closed as soon as it is computed."""
+    sum_s = max(step_s / AUDITED_SUMS, AUDITED_SUM_S, AUDITED_SUM_UPLOADS * speed.upload_s)
+    most, workload = speed.threads * math.ceil(sum_s / speed.microbatch_s), assignment.workloads[peer]
+    if workload.idle and len(workload.open.given) >= most:
+        assignment.close(peer)
+    return most - len(workload.open.given)
+
+
+def _shares(
+    assignment: MicrobatchAssignment,
+    speeds: Mapping[PeerId, Throughput],
+    unfinished: Mapping[PeerId, int],
+    now: Instant,
+) -> Counter[PeerId]:
+    """List scheduling: counts each unassigned microbatch for the thread from which its gradient would arrive first."""
+    threads = []
+    for order, (peer, count) in enumerate(unfinished.items()):
+        speed, sending_s = speeds[peer], _sending_s(assignment, peer, speeds[peer])
+        for thread in range(min(speed.threads, len(assignment.waiting))):
+            queued = (count + thread) // speed.threads
+            free_s = max(queued * speed.microbatch_s - (now - speed.progress_at), 0.0) if queued else 0.0
+            threads.append((free_s + speed.microbatch_s + sending_s, thread, order, peer))
+    heapq.heapify(threads)
+    shares = Counter[PeerId]()
+    for _ in assignment.waiting if threads else ():
+        end_s, thread, order, peer = threads[0]
+        shares[peer] += 1
+        heapq.heapreplace(threads, (end_s + speeds[peer].microbatch_s, thread, order, peer))
+    return shares
 
 
 def _sending_s(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput) -> float:
@@ -135,37 +213,24 @@ def _sending_s(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput
     return speed.upload_s * (1 + any(number < workload.sum for number in workload.sums))
 
 
-def _end_s(contributors: Sequence[tuple[float, float]], count: int) -> float:
-    """The earliest time at which the sums of ``count`` microbatches could arrive. ``contributors``: (upload seconds, microbatches per
-    second), ascending."""
-    end_s, rates, lost = math.inf, 0.0, 0.0
-    for sending_s, rate in contributors:
-        if sending_s >= end_s:
-            break
-        rates, lost = rates + rate, lost + rate * sending_s
-        end_s = (count + lost) / rates
-    return end_s
-
-
 def _repeat(
     assignment: MicrobatchAssignment,
     idle: Sequence[PeerId],
     speeds: Mapping[PeerId, Throughput],
     now: Instant,
-    usual_s: float,
 ) -> None:
     """Straggler mitigation: let idle contributors speculatively compute the microbatches that others are late with, or would deliver later."""
     repeated: set[int] = set()
     for peer, workload in assignment.workloads.items():
         count = len(workload.repeated.keys() - workload.computed)
-        if not count or not speeds[peer].overdue(count, now, usual_s):  # Else that one may hang, too.
+        if not count or not speeds[peer].overdue(count, now):  # Else that one may hang, too.
             repeated.update(workload.repeated)
     late = []
     for peer, workload in assignment.workloads.items():
         unfinished = [number for number in workload.unfinished() if number not in repeated]
         if unfinished and not workload.auditing:
             speed = speeds[peer]
-            late.append((speed.left_s(len(unfinished), now, usual_s), _sending_s(assignment, peer, speed), unfinished))
+            late.append((speed.left_s(len(unfinished), now), _sending_s(assignment, peer, speed), unfinished))
     # Whoever should have finished long ago comes first, then who needs longest.
     late.sort(key=lambda entry: (entry[0] >= 0, -abs(entry[0])))
     # Those come first that are known to compute, and whose sums are open, so that they need not send another one.
@@ -173,7 +238,7 @@ def _repeat(
         (not assignment.workloads[peer].computed, _sending_s(assignment, peer, speeds[peer]), peer) for peer in idle
     )
     for _, own_sending_s, peer in sorted(free) if late else ():
-        own_s = speeds[peer].seconds or usual_s
+        own_s = speeds[peer].microbatch_s
         overdue = (
             unfinished
             for left_s, sending_s, unfinished in late

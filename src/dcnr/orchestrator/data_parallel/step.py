@@ -20,7 +20,7 @@ from dcnr.orchestrator.audit.data_parallel.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor
-from dcnr.orchestrator.data_parallel.load_balancing import assign_microbatches
+from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_microbatches
 from dcnr.orchestrator.data_parallel.reduction import TreeReduction
 from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
 from dcnr.orchestrator.session.failures import Failures
@@ -111,6 +111,9 @@ class DataParallelStep:
                 self._updates.request(self.step, summands, loss=loss)
         # The updaters have published the new weights, or the step is discarded.
         self._audit.end()
+        for peer, workload in self._assignment.workloads.items():
+            if not workload.computed and peer in self._contributors:
+                self._contributors[peer].throughput.rested()
         if self._reduction is not None:
             self._reduction.end({each.sha256 for weights in self._updates.versions.objects for each in weights.slices})
             self._credit(self._reduction)
@@ -286,7 +289,9 @@ class DataParallelStep:
         speeds = {peer: self._contributors[peer].throughput for peer in workloads}
         busy = () if self._previous is None else set(filter(self._previous.computes, able))
         quota = self._trust.newcomers(workloads)
-        assign_microbatches(self._assignment, speeds, able, self._session.effects.now, quota, busy)
+        assign_microbatches(
+            self._assignment, speeds, able, self._session.effects.now, quota, busy, set(filter(untrusted, able))
+        )
 
     def _send_work(self, peer: PeerId) -> None:
         """Send a contributor its microbatches, and the weight objects that it must fetch first."""
@@ -417,10 +422,8 @@ class DataParallelStep:
 
     # --- the protocols ``AuditedStep`` and ``ReducedStep`` --------------------------------------------------
 
-    def rates(self) -> dict[PeerId, float]:
-        speeds = {p: self._contributors[p].throughput for p in self._assignment.workloads if self._has_weights(p)}
-        usual_s = max((speed.seconds for speed in speeds.values()), default=0.0) or 1.0
-        return {peer: speed.rate(usual_s) for peer, speed in speeds.items()}
+    def speeds(self) -> dict[PeerId, Throughput]:
+        return {p: self._contributors[p].throughput for p in self._assignment.workloads if self._has_weights(p)}
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
         versions = self._updates.versions

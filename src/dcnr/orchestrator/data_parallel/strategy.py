@@ -16,6 +16,7 @@ from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor, invitation, is_well_formed, obstacle, withdraw
+from dcnr.orchestrator.data_parallel.load_balancing import thread_gflops
 from dcnr.orchestrator.data_parallel.recruiting import UpdaterRecruiting
 from dcnr.orchestrator.data_parallel.step import DataParallelStep, StepContext
 from dcnr.orchestrator.data_parallel.updaters import UpdaterFailover, updater_progress
@@ -222,7 +223,7 @@ class DataParallel(Strategy):
     def invite(self, peer: PeerId) -> None:
         session, node = self._session, self._session.effects.nodes.usable(peer)
         if node is not None and self._running and not obstacle(session, peer, node):
-            self._contributors.setdefault(peer, Contributor())
+            self._contributors.setdefault(peer, Contributor()).throughput.gflops = thread_gflops(node.capabilities)
             session.effects.send(peer, invitation(session, peer))
 
     def uses(self, peer: PeerId) -> bool:

@@ -18,7 +18,9 @@ from dcnr.ids import PeerId, shared
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.data_parallel.evidence import evidence_of, with_objects
+from dcnr.orchestrator.audit.data_parallel.schedule import SLOWER, DrawnSum, least_rate, schedule
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.data_parallel.transfers import TransferOrders
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
@@ -28,10 +30,6 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 
 AUDITORS_MOST = 4
 """Maximum number of auditors that recompute one gradient sum. If they reach no verdict, the sum is discarded."""
-SLOWER = 2.0
-"""Factor by which an untrusted auditor may be slower than the audited PNode or the fastest trusted one. It also scales audit deadlines."""
-SLOWEST = 20.0
-"""An untrusted auditor may never be more than this many times slower than the fastest trusted PNode."""
 
 
 class AuditedStep(Protocol):
@@ -41,8 +39,8 @@ class AuditedStep(Protocol):
     def version(self) -> str:
         """Version hash of the weights with which the step is computed."""
 
-    def rates(self) -> dict[PeerId, float]:
-        """Microbatches per second of each contributor that has the step's weights."""
+    def speeds(self) -> dict[PeerId, Throughput]:
+        """The speed of each contributor that has the step's weights."""
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
         """An updater and the newest full weights that it has published, for evidence. ``None`` = they had to be requested first."""
@@ -66,6 +64,10 @@ class _Audit:
     claimed: SignedSum
     found: list[SignedSum] = field(default_factory=list)
     asked: list[PeerId] = field(default_factory=list)
+    scheduled: PeerId | None = None
+    """The PNode that is to be the first auditor."""
+    running: bool = False
+    """Whether an auditor is computing."""
     void: bool = False
     """Whether the audited gradient sum was lost or discarded. The audit goes on: otherwise a liar could leave whenever it is drawn."""
     wrong: WrongSum | None = None
@@ -96,7 +98,9 @@ class StepAudit:
         """The auditors of each gradient sum of the step that has passed its audit, by the sum's microbatches."""
         self._flows = Flows(beside=session.effects.flows)
         self._waiting: list[Callable[[None], None]] = []
-        self._rates: dict[PeerId, float] = {}
+        self._speeds: dict[PeerId, Throughput] = {}
+        self._newcomers: set[PeerId] = set()
+        """The audited contributors that have yet to pass their first audits."""
 
     @property
     def busy(self) -> bool:
@@ -152,7 +156,7 @@ class StepAudit:
         """Wake the running audits, and draw new ones once all sums are signed."""
         if not self.busy:
             return
-        self._rates = self._step.rates()
+        self._speeds = self._step.speeds()
         waiting, self._waiting = self._waiting, []
         for then in waiting:
             then(None)
@@ -161,8 +165,29 @@ class StepAudit:
             drawn = self._trust.drawn(dict.fromkeys(each.receipt.peer for each in sums.values()), self._assignment.step)
             audits = {key: _Audit(claimed=each) for key, each in sums.items() if each.receipt.peer in drawn}
             self._audits |= audits
-            for audit in audits.values():
+            self._newcomers |= {peer for peer in drawn if not self._trust.auditors.is_proven(peer)}
+            for audit in self._schedule(list(audits.values())):
                 self._flows.start(self._audit(audit))
+
+    def _schedule(self, audits: list[_Audit]) -> list[_Audit]:
+        """Choose the first auditor of each audit. Returns the audits in the order in which they are to begin."""
+        trust, effects, workloads = self._trust, self._session.effects, self._assignment.workloads
+        speeds = {peer: speed for peer, speed in self._speeds.items() if peer in workloads}
+        receipts = ((audit.claimed.receipt, audit.asked) for audit in audits)
+        chosen = schedule(
+            [DrawnSum(one.peer, len(one.rows), one.peer in self._newcomers, asked) for one, asked in receipts],
+            speeds,
+            trusted={peer for peer in speeds if not trust.is_untrusted(peer)},
+            newcomers=len(self._newcomers),
+            busy_s={
+                peer: max(each.left_s(len(workloads[peer].unfinished()), effects.now), 0.0)
+                for peer, each in speeds.items()
+            },
+            draw=lambda: int(effects.draw_key(), 16),
+        )
+        for index, auditor in chosen.items():
+            audits[index].scheduled = auditor
+        return [audits[index] for index in chosen]
 
     def _changed(self) -> Asked[None]:
         return Asked(self._waiting.append)
@@ -239,12 +264,21 @@ class StepAudit:
         return "" if result == PASSED and any(map(is_trusted, audit.found)) else result
 
     async def _find(self, audit: _Audit) -> PeerId | None:
-        """Wait for an idle contributor to be the next auditor. It is chosen at random, because two untrusted PNodes may belong to the same
+        """Wait for the next auditor: the scheduled one, or else a random idle one, because two untrusted PNodes may belong to the same
         person. After a difference, a trusted one comes first, and one that is behind gets some time for the weights."""
         peer, trust, effects = audit.claimed.receipt.peer, self._trust, self._session.effects
+        workloads = self._assignment.workloads
+        while not audit.found and (first := audit.scheduled) is not None:
+            if first in audit.asked or first not in self._speeds or first not in workloads:
+                # It is lost or was too slow, and other audits may wait for it, too.
+                self._schedule([each for each in self._audits.values() if not each.found and not each.running])
+            elif workloads[first].free:
+                return first
+            else:
+                await self._changed()
         until = Instant(effects.awake + effects.limits.summing_patience_s)
         while len(audit.found) < AUDITORS_MOST:
-            rates, workloads = self._rates, self._assignment.workloads
+            rates = {each: speed.rate for each, speed in self._speeds.items()}
             suitable = [each for each in rates if each != peer and each not in audit.asked and each in workloads]
             trusted = [each for each in suitable if not trust.is_untrusted(each)]
             if trusted and audit.found and all(trust.is_untrusted(each.receipt.peer) for each in audit.found):
@@ -264,23 +298,27 @@ class StepAudit:
         return None
 
     def _least_rate(self, audited: PeerId) -> float:
-        """The minimum speed of an untrusted auditor. PNodes can lie about their speed, so none has to be faster than a trusted one."""
-        trusted = (rate for peer, rate in self._rates.items() if not self._trust.is_untrusted(peer))
-        best = max(trusted, default=math.inf)
-        return max(min(best, self._rates.get(audited, math.inf)) / SLOWER, best / SLOWEST)
+        trusted = (speed.rate for peer, speed in self._speeds.items() if not self._trust.is_untrusted(peer))
+        return least_rate(self._speeds.get(audited), max(trusted, default=math.inf))
 
     async def _compute(self, audit: _Audit, auditor: PeerId) -> None:
         """Let an auditor recompute a sum, and wait until it has signed it, or is lost or too slow."""
         effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
-        rate = self._rates[auditor]
+        speed = self._speeds[auditor]
+        duration_s = speed.duration_s(len(claimed.rows))
         if self._trust.is_untrusted(auditor) and math.isfinite(least := self._least_rate(claimed.peer)):
-            rate = max(rate, least)
-        until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * len(claimed.rows) / rate)
+            # It cannot gain time by claiming many slow threads.
+            trusted = (each for peer, each in self._speeds.items() if not self._trust.is_untrusted(peer))
+            one_s = min((each.microbatch_s for each in trusted), default=0.0)
+            duration_s = min(duration_s, max(len(claimed.rows) / least, SLOWER * one_s))
+        until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * duration_s)
         audit.asked.append(auditor)
+        audit.running, speed.progress_at = True, effects.now
         known, share = len(audit.found), assignment.audit(auditor, claimed.microbatches)
         while len(audit.found) == known and assignment.audits(auditor, share):
             if effects.reached(until):
                 self._step.leave_out(auditor, "it takes too long for an audit")
                 break
             await self._changed()
+        audit.running = False
         assignment.end_audit(auditor, share)
