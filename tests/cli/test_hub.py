@@ -43,3 +43,13 @@ def test_the_memory_to_train_is_named_once_and_is_what_decides() -> None:
     assert refusal.startswith("no: the connected PNodes have 1.0 MiB")
     assert "; no: " in to_train(float(need) - 0.1)
     assert to_train(float(need) + 0.1).endswith("; the connected PNodes have that")
+
+
+def test_lora_fits_where_training_all_weights_does_not() -> None:
+    pnode = node()
+    offers = replace(pnode.capabilities, features=tuple(FEATURES), contributing_class="k")
+    found = fitting(
+        gpt(layers=4, dim=512).definition(), [replace(pnode, capabilities=offers, memory_free_bytes=200 << 20)]
+    )
+    assert "; no: " in found["to train"]
+    assert found["to train with --lora"].endswith("; the connected PNodes have that")

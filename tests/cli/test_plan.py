@@ -121,7 +121,8 @@ def test_a_plan_with_redundancy_has_two_pnodes_for_each_part(tmp_path: Path) -> 
     pnodes.write_text("".join(f"- {{name: {name}, memory: 2GiB, gflops: 30}}\n" for name in "abcd"))
     stages = told(*command)["stages"]
     assert sorted(peer for stage in stages for peer in (stage["pnode"], stage["twin"])) == list("abcd")
-    assert " and " in dcnr(*command).stdout
+    assert " and " in (printed := dcnr(*command).stdout)
+    assert "data-parallel  not with --redundancy 2" in printed
     pnodes.write_text("- {name: a, memory: 2GiB, gflops: 30}")
     result = dcnr(*command)
     assert result.exit_code == 1

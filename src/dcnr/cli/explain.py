@@ -84,7 +84,8 @@ def _explain_in_session(net: Client, session: str | None, subject: str) -> dict[
         chosen = sessions[-1]
     else:
         raise UnknownName("there is no session yet: create one with `dcnr train`")
-    return _explain_step(net, chosen, int(subject)) if subject.isdecimal() else _explain_vnode(net, chosen, subject)
+    found = _explain_step(net, chosen, int(subject)) if subject.isdecimal() else _explain_vnode(net, chosen, subject)
+    return found | {"idle": idle_remark(net, chosen)} if found.get("data_parallel") else found
 
 
 def _text(name: str, value: Any) -> str:
@@ -129,6 +130,30 @@ def _models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
 
     written = analyse(net.network(info.network)[1])
     return written, rewritten(written, Record.from_bytes(info.record).rewrites)
+
+
+def idle_remark(net: Client, info: SessionInfo) -> str:
+    """Says that a data-parallel session has too few microbatches for the cores of the connected PNodes, and the remedy; '' = it has not."""
+    from dcnr.orchestrator.placement.data_parallel import contributing
+    from dcnr.orchestrator.placement.occupancy import idle_cores
+    from dcnr.orchestrator.placement.refusals import usable
+    from dcnr.orchestrator.placement.search import place_updaters
+    from dcnr.session.record import Record
+
+    recipe = Record.from_bytes(info.record).recipe
+    if not recipe.gradient_bits or recipe.redundancy > 1:
+        return ""
+    # The session itself may have reserved the memory already.
+    nodes = [
+        replace(node, memory_free_bytes=node.capabilities.memory_bytes)
+        for node in net.nodes()
+        if not unfit_reason(node)
+    ]
+    if recipe.microbatches >= sum(node.capabilities.threads for node in nodes):
+        return ""
+    problem = placement_problem(*_models(net, info), recipe, map(as_candidate, nodes))
+    placement = place_updaters(problem, usable(problem)[0])
+    return "" if isinstance(placement, str) else idle_cores(recipe, contributing(problem, placement).threads.values())
 
 
 def _expected(
@@ -266,7 +291,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         if mine:  # Otherwise its VNodes have just moved.
             why[run.session] = _why(last, mine[0])
     expected = [_expected(net, run, {place.vnode: place.peer for place in run.placement}, peer) for run in runs]
-    threads = info.capabilities.threads
+    threads, contributed = info.capabilities.threads, {one.session for one in info.contributions}
     return {
         "pnode": peer,
         "state": f"{info.colour}, heard {info.silent_s:.1f} s ago",
@@ -279,6 +304,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "why": "; ".join(f"session {session[:8]}: {reason}" for session, reason in sorted(why.items()))
         or ("" if info.vnodes or info.contributions else _too_slow(net, info, sessions) or _idle(info, sessions)),
         "microbatches": "; ".join(f"session {one.session[:8]}: {one.state}" for one in info.contributions),
+        "idle": "; ".join(filter(None, (idle_remark(net, run) for run in sessions if run.session in contributed))),
         "lost": "; ".join(lost),
         "data_parallel": bool(runs) and all(data_parallel),
         "stages": [stage for each in expected for stage in each.get("stages", ())],

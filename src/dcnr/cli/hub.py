@@ -12,7 +12,8 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
-from dcnr.cli.plan import as_candidate, placement_problem, unfit_reason
+from dcnr.cli.plan import GRADIENT_BITS, as_candidate, placement_problem, unfit_reason
+from dcnr.cli.plan_inputs import ASSUMED_TOKENS
 from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
@@ -258,17 +259,18 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[Nod
 
 
 def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
-    """Describes whether the PNodes have the memory to serve a model, and to train it with the defaults of ``dcnr train``."""
+    """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
     from dcnr.model.analysis import analyse
     from dcnr.model.inference_memory import memory as serving_memory
+    from dcnr.model.lora import LoRA
     from dcnr.model.rewrite import SERVING, TRAINING, rewritten
     from dcnr.orchestrator.placement.cost import need_of
     from dcnr.orchestrator.placement.refusals import memory_saving_hint
-    from dcnr.orchestrator.placement.search import solve
+    from dcnr.orchestrator.placement.search import solve, updating_bytes
+    from dcnr.session.fit import declared_length
     from dcnr.session.recipe import Recipe
 
     written = analyse(definition)
-    run = rewritten(written, TRAINING)
     candidates = [as_candidate(info) for info in nodes if not unfit_reason(info)]
     serving = serving_memory(rewritten(written, SERVING), "fp16", LIMITS)
     free = sorted(candidate.memory_bytes for candidate in candidates)
@@ -278,15 +280,26 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
         serves = "the connected PNodes have that together, which is slower"
     else:
         serves = f"no: the connected PNodes have {size(sum(free))}"
-    problem = placement_problem(written, run, Recipe(steps=1, batch_size=8, microbatches=4), candidates)
-    need = need_of(problem, tuple(run.vnodes), 1)
-    if free and need > sum(free):
-        trains = f"no: the connected PNodes have {size(sum(free))}{memory_saving_hint(problem)}"
-    elif isinstance(answer := solve(problem), str):
-        trains = f"no: {answer}"
-    else:
-        trains = "the connected PNodes have that"
+
+    def training(recipe: Recipe, how: str) -> str:
+        run = rewritten(written, (*TRAINING, *recipe.rewrites))
+        problem = placement_problem(written, run, recipe, candidates)
+        everything = tuple(run.vnodes)
+        need = updating_bytes(problem, everything) if recipe.gradient_bits else need_of(problem, everything, 1)
+        if free and need_of(problem, everything, 1) > sum(free):
+            trains = f"no: the connected PNodes have {size(sum(free))}{memory_saving_hint(problem)}"
+        elif isinstance(answer := solve(problem), str):
+            trains = f"no: {answer}"
+        elif recipe.gradient_bits and not answer.data_parallel:
+            trains = "the connected PNodes can train it as a pipeline"
+        else:
+            trains = "the connected PNodes have that"
+        return f"{size(need)} {how}; {trains}"
+
+    tokens = min(declared_length(definition), ASSUMED_TOKENS)
+    lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
     return {
         "to generate text": f"{size(serving.fixed + serving.least)}; {serves}",
-        "to train": f"{size(need)} with AdamW; {trains}",
+        "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
+        "to train": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
     }

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -10,13 +13,26 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings, training_flags
-from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
-from dcnr.cli.parsing import make_optimizer, parse_size, read_network
+from dcnr.cli.options import (
+    JsonOption,
+    LoraAlphaOption,
+    LoraOption,
+    LoraRankOption,
+    LoraTargetsOption,
+    MomentumOption,
+    NetworkOption,
+    OptimizerOption,
+)
+from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, parse_size
+from dcnr.cli.plan_inputs import planned_data, planned_model, planned_recipe
 from dcnr.cli.show.output import Verbose, command, duration, number, print_fields, print_json, print_table, say, size
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
+from dcnr.model.lora import LoRA
+from dcnr.session.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
 
 if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
     from dcnr.ids import PeerId, VNodeId
     from dcnr.model.network import Network
     from dcnr.orchestrator.placement.problem import Candidate, Problem, StageTime
@@ -24,6 +40,9 @@ if TYPE_CHECKING:
     from dcnr.session.recipe import Recipe
 
 CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at a time, and what messages cost is not counted"
+NOT_WITH_TWINS = (
+    "not with --redundancy 2, which computes the stages of a pipeline twice; without it, gradient sums are audited"
+)
 PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link")
 USABLE = ("green", "yellow")
 DELAY_GAIN = 1.25
@@ -92,6 +111,7 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             # A data-parallel contributor computes each microbatch with one thread.
             contributing_class=str(entry.get("numeric_class", "1 thr")),
             gflops=float(gflops),
+            threads=threads,
             memory_bytes=parse_size(str(entry["memory"])),
             link_bytes_per_s=link,
         )
@@ -125,11 +145,50 @@ def placement_problem(written: Network, run: Network, recipe: Recipe, candidates
     )
 
 
-@headings({"Length and batches": "", "Optimizer": "optimizer momentum", "Parallelism": ""})
-@training_flags("batch_size", "microbatches", "weight_gradients", "exact", "redundancy")
+@headings(
+    {
+        DATA: "data column",
+        FINE_TUNING: "lora lora_rank lora_alpha lora_targets",
+        LENGTH: "",
+        OPTIMIZER: "optimizer momentum",
+        PARALLELISM: "",
+    }
+)
+@training_flags(
+    "steps",
+    "epochs",
+    "batch_size",
+    "microbatches",
+    "context",
+    "gradient_bits",
+    "weight_gradients",
+    "exact",
+    "redundancy",
+)
 @command
 def plan(
-    model: Annotated[str, typer.Argument(metavar="MODEL", help="A model file, or a model's name or id.")],
+    model: Annotated[
+        str,
+        typer.Argument(
+            metavar="MODEL",
+            help="A model file, a model's name or id, a release, or OWNER/NAME on the Hugging Face Hub, whose weights are not downloaded.",
+        ),
+    ],
+    data: Annotated[
+        str, typer.Option(metavar="PATH|HANDLE", help="Files, or the name or handle of a dataset. Nothing is uploaded.")
+    ] = "",
+    column: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--column",
+            metavar="NAME=COLUMN,...",
+            help="The files' names for the parts of a chat example, as in prompt=Frage.",
+        ),
+    ] = None,
+    lora: LoraOption = False,
+    lora_rank: LoraRankOption = None,
+    lora_alpha: LoraAlphaOption = None,
+    lora_targets: LoraTargetsOption = "",
     pnodes: Annotated[
         Path | None,
         typer.Option(
@@ -147,40 +206,71 @@ def plan(
 ) -> None:
     """Predict a model's placement on PNodes and its step time.
 
-    Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster.
+    Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
+    --gradient-bits, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
     from dcnr.membership.names import Names
-    from dcnr.model.analysis import analyse
     from dcnr.model.metrics import predicts_tokens
     from dcnr.model.rewrite import TRAINING, rewritten
     from dcnr.orchestrator.audit.pipeline.twins import paired
+    from dcnr.orchestrator.placement.problem import fill_of
     from dcnr.orchestrator.placement.search import solve
+    from dcnr.session.fit import context_of
 
     redundancy = options.pop("redundancy")
-    recipe = TrainOptions("", "", steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options).recipe()
-    from_file = Path(model).is_file()
-    written = read_network(Path(model)) if from_file else None
+    chosen = TrainOptions(
+        model,
+        data,
+        optimizer=make_optimizer(optimizer, momentum=momentum),
+        lora=make_lora(lora, lora_rank, lora_alpha, lora_targets),
+        columns=parse_columns(column or ()),
+        **{name: value for name, value in options.items() if value is not None},
+    )
+    if chosen.steps is not None and chosen.epochs is not None:
+        raise UsageError("give --steps N or --epochs N, not both")
+    replace(chosen, steps=1, epochs=None).recipe()  # Report mistakes in options before a missing network.
     candidates = None if pnodes is None else read_pnodes(pnodes)
     operators: dict[PeerId, str] = {}
     names = Names()
-    if written is None or candidates is None:
-        with open_client(network, name="" if from_file else model) as net:
-            written = analyse(net.network(model)[1]) if written is None else written
-            if candidates is None:
-                if redundancy > 1:
-                    net.charters()  # Networks without a community refuse this, and such sessions.
-                infos = [info for info in net.nodes() if not unfit_reason(info)]
-                candidates = tuple(map(as_candidate, infos))
-                operators = {info.descriptor.peer: info.operator for info in infos}
-                names = Names(infos, ids=Verbose.on)
-    run = rewritten(written, TRAINING)
-    problem = placement_problem(written, run, recipe, candidates)
+    with ExitStack() as opened:
+
+        @cache
+        def connect() -> Client:
+            return opened.enter_context(open_client(network, name="" if Path(model).is_file() else model))
+
+        source = planned_model(model, connect, offline=candidates is not None)
+        if source.release is not None and source.release.lora is not None and chosen.lora in (None, LoRA()):
+            chosen = replace(chosen, lora=source.release.lora)
+        if candidates is None:
+            if redundancy > 1:
+                connect().charters()  # Networks without a community refuse this, and such sessions.
+            infos = [info for info in connect().nodes() if not unfit_reason(info)]
+            candidates = tuple(map(as_candidate, infos))
+            operators = {info.descriptor.peer: info.operator for info in infos}
+            names = Names(infos, ids=Verbose.on)
+        measured = planned_data(source, chosen, connect)
+    recipe = planned_recipe(chosen, measured)
+    if measured.manifest is not None and measured.manifest.tokenizer is not None:
+        context_of(source.written, measured.manifest, recipe)
+    run = rewritten(source.written, (*TRAINING, *recipe.rewrites))
+    problem = replace(
+        placement_problem(source.written, run, recipe, candidates), fill=fill_of(measured.manifest, recipe)
+    )
     if redundancy > 1:
         problem = paired(problem, operators, {})
     solution = solve(problem)
     if isinstance(solution, str):
         raise NoCapacity(solution)
     prediction = forecast(run, recipe, solution.spots, solution.stages)
+    if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
+        from dcnr.cli.plan_session import print_session, session_forecast
+
+        found = session_forecast(source, measured, recipe, problem, solution, prediction["step_s"])
+        if json:
+            print_json(found)
+        else:
+            print_session(found, recipe, measured, names)
+        return
     unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
     for stage in prediction["stages"]:
         stage["why"] = solution.why[stage["vnodes"][0]]
@@ -198,7 +288,7 @@ def plan(
             "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[key])} {unit}/s",
             "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
             "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} in flight",
-            "data-parallel": _advice(data_parallel, prediction, recipe),
+            "data-parallel": NOT_WITH_TWINS if problem.twins else _advice(data_parallel, prediction, recipe),
             **({"caution": CAUTION} if prediction["underestimated"] else {}),
         }
     )

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.explain import idle_remark
 from dcnr.cli.flags import TRAINING, headings, training_flags
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import (
@@ -225,6 +226,8 @@ def train(
                 told=warn,
                 on_progress=progress,
             )
+        if idle := idle_remark(net, run.info()):
+            warn(idle)
         if json:
             print_json({"session": run.id})
         else:

@@ -25,6 +25,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.runtime.tensors import widened
+from dcnr.session.release import Release
 from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
@@ -67,6 +68,21 @@ def read_definition(
 ) -> Definition:
     """Read only the model's graph, for which ``config.json`` is enough. Raises the errors of :func:`read_pretrained`."""
     return _read_config(folder, context, context_most).network(name).definition
+
+
+def read_description(folder: Path, name: str) -> tuple[Definition, Release, bytes]:
+    """Read all that needs no weights: the graph, a release without weights that has the chat template, and ``tokenizer.json``."""
+    config = _read_config(folder, None, CONTEXT)
+    network, tokenizer = config.network(""), read_tokenizer(folder, config.values, config.decoder.vocab)
+    release = Release(
+        name=name,
+        network=network.id,
+        network_name=network.definition.name,
+        weights={},
+        chat_template=read_template(folder),
+        generation={**read_generation(folder, config.values), **tokenizer.generation},
+    )
+    return network.definition, release, tokenizer.data
 
 
 def read_pretrained(

@@ -12,11 +12,10 @@ from dataclasses import dataclass, replace
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
-from dcnr.model.memory import contributor_bytes
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
-from dcnr.orchestrator.placement.problem import Candidate, Problem
+from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import usable
-from dcnr.orchestrator.placement.search import place_updaters
+from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
@@ -95,7 +94,8 @@ class StepEstimator:
         self._costs = costs_of(problem)
         self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
         here = {pnode.peer: pnode for pnode in problem.candidates}
-        need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
+        everything = tuple(problem.network.vnodes)
+        need = problem.contributing_bytes(everything)
         others = (
             pnode
             for pnode in sorted(problem.candidates, key=lambda pnode: (-pnode.gflops, pnode.peer))
@@ -106,6 +106,18 @@ class StepEstimator:
         )
         self._updaters = len(updaters)
         self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
+        self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
+        updating = updating_bytes(problem, everything)
+        self._least_bytes = {one.peer: updating if one.peer in updaters else need for one in self._pnodes}
+        self.threads = {
+            one.peer: min(1 + max(one.memory_bytes - self._least_bytes[one.peer], 0) // self._thread_bytes, one.threads)
+            for one in self._pnodes
+        }
+        """Number of microbatches that each PNode computes at once: one per thread, as far as its memory allows."""
+
+    def memory_bytes(self, peer: PeerId) -> int:
+        """The memory that a PNode reserves, with all its :attr:`threads`."""
+        return self._least_bytes[peer] + (self.threads[peer] - 1) * self._thread_bytes
 
     def step(self, microbatches: int) -> StepEstimate:
         """Predicts a step on the number of PNodes that makes it fastest."""
@@ -117,19 +129,22 @@ class StepEstimator:
     def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
         costs, pnodes = self._costs, self._pnodes[:count]
-        speeds = [max(one.gflops, SLOWEST_GFLOPS) for one in pnodes]
-        seconds = [costs.microbatch_gflop / speed for speed in speeds]
-        # Bisect for the shortest time in which the PNodes compute all microbatches, each an integer number of them.
-        low, high = 0.0, min(seconds) * microbatches
+        # A microbatch has one thread, and so have the update and the coding of shards.
+        speeds = [max(one.gflops, SLOWEST_GFLOPS) / one.threads for one in pnodes]
+        lanes = [
+            (costs.microbatch_gflop / speed, self.threads[one.peer]) for one, speed in zip(pnodes, speeds, strict=True)
+        ]
+        # Bisect for the shortest time in which the PNodes compute all microbatches, each thread an integer number of them.
+        low, high = 0.0, min(lanes)[0] * microbatches
         while high - low > 1e-3 * high:
             middle = (low + high) / 2
-            if sum(int(middle / one) for one in seconds) >= microbatches:
+            if sum(threads * int(middle / seconds) for seconds, threads in lanes) >= microbatches:
                 high = middle
             else:
                 low = middle
         shares, left = [], microbatches
-        for one in seconds:
-            shares.append(min(left, int(high / one + 1e-9)))
+        for seconds, threads in lanes:
+            shares.append(min(left, threads * int(high / seconds + 1e-9)))
             left -= shares[-1]
         updaters = pnodes[: self._updaters]
         few = len(pnodes) <= LIMITS.direct_senders_most
@@ -201,6 +216,13 @@ def step_estimator(problem: Problem, gradient_bits: int) -> StepEstimator | None
     if isinstance(placement, str):
         return None
     return StepEstimator(problem, (*dict.fromkeys(placement.spots.values()), *placement.standbys.values()))
+
+
+def contributing(problem: Problem, placement: Placement) -> StepEstimator:
+    """The performance model for a data-parallel placement and all PNodes that can contribute, also untrusted ones, without their audits."""
+    everybody = tuple(replace(one, trusted=True) for one in usable(problem)[0])
+    updaters = (*dict.fromkeys(placement.spots.values()), *placement.standbys.values())
+    return StepEstimator(replace(problem, candidates=everybody), updaters)
 
 
 def _download_speed(one: Candidate) -> float:

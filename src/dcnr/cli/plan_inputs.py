@@ -1,0 +1,143 @@
+"""Finds the model and measures the data that ``dcnr plan`` is asked about. It uploads nothing, and downloads no weights."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dcnr.cli.parsing import read_network
+from dcnr.cli.show.progress import progress_bar
+from dcnr.client.defaults import DataSize
+from dcnr.errors import Unavailable, UnknownName, UsageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dcnr.client.blocking import Client
+    from dcnr.client.train_options import TrainOptions
+    from dcnr.model.network import Network
+    from dcnr.session.dataset import Manifest
+    from dcnr.session.recipe import Recipe
+    from dcnr.session.release import Release
+
+ASSUMED_EXAMPLES, ASSUMED_TOKENS = 1000, 512
+"""The dataset that is assumed without ``--data``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlannedModel:
+    """A model, and the release with whose weights its training would begin, if there is one."""
+
+    written: Network
+    release: Release | None = None
+    weights_bytes: int = 0
+    """Size of the release's weights, as they are stored."""
+    stored: bool = True
+    """Whether the network's store has the release already."""
+    tokenizer: bytes = b""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlannedData:
+    """The size of a dataset. Without a ``manifest``, it is only assumed."""
+
+    size: DataSize
+    manifest: Manifest | None = None
+    stored: bool = False
+    """Whether the network's store has the dataset already."""
+
+
+def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) -> PlannedModel:
+    """Finds a model file, a model or release of the network, or a model on the hub. ``offline``: there may be no network."""
+    from dcnr.errors import Unreachable
+    from dcnr.huggingface.hub import hub_name
+    from dcnr.model.analysis import analyse
+
+    if Path(name).is_file():
+        return PlannedModel(written=read_network(Path(name)))
+    on_hub = None if Path(name).suffix in (".yaml", ".yml") or not hub_name(name)[0] else hub_name(name)
+    try:
+        net = connect()
+    except (Unreachable, UsageError):
+        if not offline or on_hub is None:
+            raise
+        return _from_hub(*on_hub)
+    try:
+        return PlannedModel(written=analyse(net.network(name)[1]))
+    except UnknownName:
+        if (known := net.named_release(name)) is None:
+            if on_hub is None:
+                raise
+            return _from_hub(*on_hub)
+    release = known.release
+    return PlannedModel(
+        written=analyse(net.network(release.network)[1]),
+        release=release,
+        weights_bytes=release.size_bytes,
+        tokenizer=net.weights(known.id).tokenizer,
+    )
+
+
+def _from_hub(name: str, revision: str) -> PlannedModel:
+    from dcnr.huggingface import hub
+    from dcnr.huggingface.importing import read_description
+    from dcnr.model.analysis import analyse
+
+    try:
+        on_hub = hub.find(name, revision)
+    except (UnknownName, Unavailable) as error:
+        raise type(error)(f"there is no file, model or release {name!r}, and {error}") from error
+    if on_hub.is_adapter:
+        raise UsageError(f"{name} is an adapter: plan for its base model, or import it with `dcnr model import-hf`")
+    definition, release, tokenizer = read_description(hub.describe(on_hub), on_hub.name)
+    return PlannedModel(
+        written=analyse(definition), release=release, weights_bytes=on_hub.size_bytes, stored=False, tokenizer=tokenizer
+    )
+
+
+def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[], Client]) -> PlannedData:
+    """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset."""
+    from dcnr.client.fitting import is_files
+    from dcnr.client.numbering import with_limit
+    from dcnr.client.ports import ReadOptions
+    from dcnr.roles.client import TOOLKIT
+    from dcnr.session.dataset import Manifest
+    from dcnr.session.fit import declared_length
+
+    source, length = str(options.data), options.context or declared_length(model.written.definition)
+    if not source:
+        tokens = options.context or min(length, ASSUMED_TOKENS)
+        return PlannedData(size=DataSize(train=ASSUMED_EXAMPLES, validation=0, mean_tokens=tokens, chat=False))
+    if stored := not is_files(source):
+        try:
+            manifest = Manifest.from_bytes(connect().dataset(source)[1])
+        except UnknownName:
+            raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
+    else:
+        reading = ReadOptions(
+            chat_columns=options.columns or {},
+            context=options.context,
+            tokenizer_data=model.tokenizer,
+            generation={} if model.release is None else model.release.generation,
+            release=model.release,
+        )
+        with progress_bar() as progress:
+            prepared = TOOLKIT.prepare(
+                source, with_limit(reading, model.written.definition), progress or (lambda *_: None)
+            )
+        manifest = Manifest.from_bytes(prepared.manifest)
+    size = DataSize.of(manifest, length if manifest.kind == "text" else 0)
+    return PlannedData(size=size, manifest=manifest, stored=stored)
+
+
+def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:
+    """Returns the recipe that ``dcnr train`` would choose. Without LoRA and without a length, it has one step."""
+    from dcnr.session.fit import fitted
+
+    if options.lora is None and options.steps is None and options.epochs is None:
+        options = replace(options, steps=1)
+    recipe = options.recipe(data.size)
+    if data.manifest is not None:
+        return fitted(recipe, data.manifest)
+    return recipe if options.lora is None else replace(recipe, context=int(data.size.mean_tokens))
