@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.devtools.bench import scale, scale_simulated
+from dcnr.devtools.bench import scale, scale_lora, scale_simulated
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 
@@ -31,3 +31,14 @@ def test_the_simulated_figures_stand_beside_their_goals(monkeypatch: pytest.Monk
 def test_the_slow_network_connects_its_pnodes_through_lines(tmp_path: Path) -> None:
     with scale._SlowNetwork(tmp_path, 0):
         assert json.loads((tmp_path / PROCESSES).read_text())["switch"]
+
+
+def test_lora_is_simulated_without_and_with_audits(monkeypatch: pytest.MonkeyPatch) -> None:
+    tiny = {"hidden_size": 64, "num_hidden_layers": 1, "head_dim": 4, "intermediate_size": 64, "vocab_size": 512}
+    for name, value in {"CONFIG": scale_lora.CONFIG | tiny, "PNODES": 5, "BATCHES": {8: (1e9, 1)}}.items():
+        monkeypatch.setattr(scale_lora, name, value)
+    lines = dcnr("bench", "scale", "--lora", "--rounds", "1", "--pnodes", "5").stdout.splitlines()
+    figures = {figure["figure"]: figure for figure in map(json.loads, lines)}
+    assert list(figures) == ["lora_5_4096", "founder_upload_5", "base_5", "lora_5_4096_audited"]
+    assert (figures["lora_5_4096"]["holds"], figures["founder_upload_5"]["holds"]) == (False, True)
+    assert figures["lora_5_4096_audited"]["audits_per_step"] > 0

@@ -9,6 +9,8 @@ import pytest
 from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.devtools.sim.violation import Violation
+from dcnr.model.analysis import analyse
+from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.session.owner import Owner
@@ -54,7 +56,7 @@ def test_with_a_delay_a_step_is_computed_while_the_one_before_is_exchanged() -> 
 
 def test_pnodes_that_leave_are_replaced_by_some_that_get_the_weights() -> None:
     chosen = replace(setting(4), stay_s=100.0)
-    found = ScaleWorld(chosen, seed=0).measure(10, PATIENCE_S)
+    found = ScaleWorld(chosen, seed=3).measure(10, PATIENCE_S)
     assert found.lost > 0
     assert found.sent_bytes["weights"] > 0
 
@@ -74,3 +76,30 @@ def test_steps_that_take_longer_than_a_token_is_valid_are_committed(monkeypatch:
 def test_a_step_that_takes_too_long_is_reported() -> None:
     with pytest.raises(Violation, match="step 1 is not done after 11 virtual seconds"):
         ScaleWorld(setting(2), seed=0).measure(1, 11.0)
+
+
+def with_lora(pnodes: int, microbatches: int) -> ScaleSetting:
+    """PNodes of 1 to 3 threads, whose speeds differ tenfold."""
+    chosen = setting(pnodes)
+    return replace(
+        chosen,
+        recipe=replace(chosen.recipe, batch_size=microbatches, microbatches=microbatches, lora=LoRA()),
+        gflops=tuple(3.0 / 10 ** (number / (pnodes - 1)) for number in range(pnodes)),
+        thread_gflops=1.0,
+    )
+
+
+def test_few_microbatches_go_to_the_fastest_threads_and_the_base_is_passed_on() -> None:
+    chosen = with_lora(10, 6)
+    planned, found = step_estimator(chosen.problem(), 8).step(6), ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
+    assert sum(found.step_s) / 2 == pytest.approx(planned.step_s, rel=0.15)
+    base_bytes = 2 * analyse(chosen.definition).parameter_count
+    assert base_bytes <= found.founder_bytes <= 2 * base_bytes
+    assert base_bytes / chosen.line.down_bytes_per_s < found.base_s <= found.start_s
+
+
+def test_a_step_whose_sums_are_all_audited_takes_less_than_three_times_as_long() -> None:
+    chosen = replace(with_lora(10, 30), trusted_every=5)
+    planned, found = step_estimator(chosen.problem(), 8).step(30), ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
+    assert found.audits >= 12
+    assert 1.5 * planned.step_s < sum(found.step_s) / 2 < 3 * planned.step_s

@@ -34,7 +34,11 @@ BENCHMARKS = {
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
-WITH_LORA = {"finetune": "dcnr.devtools.bench.finetune_lora", "gradients": "dcnr.devtools.bench.dates"}
+WITH_LORA = {
+    "finetune": "dcnr.devtools.bench.finetune_lora",
+    "gradients": "dcnr.devtools.bench.dates",
+    "scale": "dcnr.devtools.bench.scale_lora",
+}
 """The modules that ``--lora`` runs instead."""
 
 

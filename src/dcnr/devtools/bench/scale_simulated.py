@@ -46,23 +46,26 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
     for count, steps in STEPS.items():
         if count <= most:
             setting = homes(count, BATCH)
-            results = _rounds(setting, steps, 1 if count > GROWN[1] else rounds)
-            speeds[count] = _tokens_per_s(results)
+            results = simulate(setting, steps, 1 if count > GROWN[1] else rounds)
+            speeds[count] = tokens_per_s(results)
             yield from _figures(setting, results)
     few, many = GROWN
     if many <= most:
         setting = homes(many, BATCH)
         setting = replace(setting, recipe=replace(setting.recipe, delay=1))
-        yield _speed(setting, _rounds(setting, STEPS[many], rounds))
+        yield _speed(setting, simulate(setting, STEPS[many], rounds))
         batch = BATCH * few // many
-        value = speeds[many] / _tokens_per_s(results := _rounds(homes(few, batch), STEPS[few], rounds))
+        value = speeds[many] / tokens_per_s(results := simulate(homes(few, batch), STEPS[few], rounds))
         against = f"{few} PNodes with {batch} rows a step, where {many} have {BATCH}"
-        yield _figure("growth", value, "ratio", against, results) | {"goal": GROWTH_GOAL, "holds": value >= GROWTH_GOAL}
+        yield figure_of("growth", value, "ratio", against, results) | {
+            "goal": GROWTH_GOAL,
+            "holds": value >= GROWTH_GOAL,
+        }
     few, many = LOCAL_PNODES
     if many <= most:
-        slow, fast = (_rounds(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
+        slow, fast = (simulate(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
         against = f"{few} simulated PNodes of {LOCAL_GFLOPS:g} GFLOP/s at 1 Gbit/s, {LOCAL_BATCH} rows a step"
-        yield _figure("eight_pnodes_of_two", _tokens_per_s(fast) / _tokens_per_s(slow), "ratio", against, fast)
+        yield figure_of("eight_pnodes_of_two", tokens_per_s(fast) / tokens_per_s(slow), "ratio", against, fast)
 
 
 def homes(count: int, batch: int) -> ScaleSetting:
@@ -92,7 +95,7 @@ def _setting(
     )
 
 
-def _rounds(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]:
+def simulate(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]:
     results = []
     for seed in range(rounds):
         warn(f"round {seed + 1} of {rounds}: simulating {len(setting.gflops)} PNodes")
@@ -106,25 +109,30 @@ def _rounds(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]
     return results
 
 
-def _tokens_per_s(results: Sequence[ScaleResult]) -> float:
+def tokens_per_s(results: Sequence[ScaleResult]) -> float:
     return float(harmonic_mean([each.tokens_per_s for each in results]))
 
 
-def _planned(setting: ScaleSetting) -> StepEstimate:
+def planned_step(setting: ScaleSetting) -> StepEstimate:
     """Return the step time and traffic that ``dcnr plan`` predicts with all PNodes of the setting."""
     estimator = step_estimator(setting.problem(), GRADIENT_BITS)
     assert estimator is not None
     return estimator.step_with(len(setting.gflops), setting.recipe.microbatches)
 
 
-def _against(setting: ScaleSetting) -> str:
+def described(setting: ScaleSetting) -> str:
     tokens = setting.recipe.batch_size * setting.context
     return f"{len(setting.gflops)} simulated PNodes on home lines, {tokens} tokens a step"
 
 
 def _speed(setting: ScaleSetting, results: Sequence[ScaleResult]) -> dict[str, Any]:
-    count, planned, delay, value = len(setting.gflops), _planned(setting), setting.recipe.delay, _tokens_per_s(results)
-    figure = _figure(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", _against(setting), results)
+    count, planned, delay, value = (
+        len(setting.gflops),
+        planned_step(setting),
+        setting.recipe.delay,
+        tokens_per_s(results),
+    )
+    figure = figure_of(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", described(setting), results)
     if delay:
         del figure["phases_s"]  # They overlap.
     tokens, goal = setting.recipe.batch_size * setting.context, TOKENS_GOALS[delay]
@@ -133,24 +141,24 @@ def _speed(setting: ScaleSetting, results: Sequence[ScaleResult]) -> dict[str, A
 
 
 def _figures(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Iterator[dict[str, Any]]:
-    count, planned, against = len(setting.gflops), _planned(setting), _against(setting)
+    count, planned, against = len(setting.gflops), planned_step(setting), described(setting)
     yield _speed(setting, results)
     if count > 1:
         kinds = sorted({kind for each in results for kind in each.sent_bytes})
         sent = {kind: round(fmean(each.sent_bytes.get(kind, 0.0) for each in results)) for kind in kinds}
         value: float = sent.get(SUM, 0) + sent.get(UPDATE, 0)
         holds = abs(value / planned.sent_bytes - 1) <= BYTES_TOLERANCE
-        figure = _figure(
+        figure = figure_of(
             f"sent_{count}", value, "bytes", f"`dcnr plan`: sums and updates per PNode and step, {against}"
         )
         yield figure | {"goal": planned.sent_bytes, "holds": holds, "samples": sent}
     if count >= GROWN[1]:
         value = fmean(each.orchestrator_cores for each in results)
-        figure = _figure(f"orchestrator_{count}", value, "cores", f"its state machine alone, {against}")
+        figure = figure_of(f"orchestrator_{count}", value, "cores", f"its state machine alone, {against}")
         yield figure | {"goal": CORES_GOAL, "holds": value < CORES_GOAL}
 
 
-def _figure(name: str, value: float, unit: str, against: str, results: Sequence[ScaleResult] = ()) -> dict[str, Any]:
+def figure_of(name: str, value: float, unit: str, against: str, results: Sequence[ScaleResult] = ()) -> dict[str, Any]:
     figure = {"bench": "scale", "figure": name, "value": round(value, 3), "unit": unit, "against": against}
     if not results:
         return figure

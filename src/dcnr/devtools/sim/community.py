@@ -33,7 +33,7 @@ class Signer:
 ORCHESTRATORS = Signer(b"o" * 32)
 """Signing key that all orchestrators share."""
 OPERATORS = tuple(Signer(bytes([number]) * 32) for number in range(8))
-"""Signing keys of the operators, each of which certifies one PNode."""
+"""Signing keys of the operators."""
 
 
 def _signature(key: bytes, data: bytes) -> bytes:
@@ -53,10 +53,11 @@ CHARTER = Charter(
 ).to_bytes()
 
 
-def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
-    """Return store objects with a certificate for each of these PNodes, each from a different operator."""
+def certificates(peers: Iterable[PeerId], first: int = 1) -> dict[str, bytes]:
+    """Return store objects with a certificate for each of these PNodes, numbered from ``first``. The operators take turns."""
     objects = {}
-    for number, (peer, operator) in enumerate(zip(peers, OPERATORS, strict=False), start=1):
+    for number, peer in enumerate(peers, start=first):
+        operator = OPERATORS[(number - 1) % len(OPERATORS)]
         certificate = OperatorCertificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
         signed = sign(operator, CERTIFICATE, certificate.to_bytes())
         parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}

@@ -20,8 +20,8 @@ from dcnr.orchestrator.placement.data_parallel import ModelCosts
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
 
-SUM, UPDATE, WEIGHTS, STATE = "sum", "update", "weights", "state"
-"""Kinds of simulated objects: a gradient sum, a weight update, full weights, and a VNode's state."""
+SUM, UPDATE, WEIGHTS, STATE, BASE = "sum", "update", "weights", "state", "base"
+"""Kinds of simulated objects: a gradient sum, a weight update, full weights, a VNode's state, and frozen weights of a release."""
 
 
 def kind_of(data: bytes) -> str:
@@ -40,7 +40,9 @@ class CostModel:
         self.microbatches, self.delay = recipe.microbatches, recipe.delay
         self.columns = columns_read(network)
         self.losses = (1.0,) * len(network.definition.costs)
-        self.weights_bytes = (1 + recipe.delay) * sum(info.parameter_bytes for info in network.vnodes.values())
+        self.weights_bytes = (1 + recipe.delay) * sum(
+            info.parameter_bytes for vnode, info in network.vnodes.items() if vnode not in network.frozen
+        )
         self.state_bytes: dict[VNodeId, int] = {}
         """Size of each VNode's state: weights, optimizer state, and with a delay the weights before the newest update."""
         for vnode, info in network.vnodes.items():
@@ -67,7 +69,8 @@ class CostModelExecutor:
         self._gathered: dict[int, set[int]] = {}
 
     def seconds(self, task: Any) -> float:
-        costs = self._model.costs
+        """The duration of a task, which has one of the PNode's threads."""
+        costs, offered = self._model.costs, self._process.capabilities
         match task:
             case t.Microbatch():
                 gflop = costs.microbatch_gflop
@@ -81,7 +84,7 @@ class CostModelExecutor:
                 gflop = costs.update_gflop + costs.coding_gflop
             case _:
                 gflop = 0.0
-        return gflop / self._process.capabilities.gflops
+        return gflop * offered.threads / offered.gflops
 
     def execute(self, task: Any) -> Any:
         """Run a task. Raises :class:`KernelError` if the real process would fail."""
@@ -111,8 +114,9 @@ class CostModelExecutor:
                 return t.Credited(missing=())
             case t.WriteSum(step=step, slices=slices):
                 added = tuple(sorted(self._sums.pop(step, ())))
-                written = (self._write_sum(step, index, slices, added) for index in range(slices if added else 0))
-                return t.Sliced(slices=tuple(written), microbatches=added)
+                written = tuple(self._write_sum(step, index, slices, added) for index in range(slices if added else 0))
+                digests = tuple(each.sha256 for each in written) if task.digests else ()
+                return t.Sliced(slices=written, microbatches=added, digests=digests)
             case t.AddSlices(parts=parts):
                 self._read(sha256 for sha256, _ in parts)
                 added = tuple(sorted(number for _, numbers in parts for number in numbers))

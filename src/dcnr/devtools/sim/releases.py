@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from dcnr.devtools.sim.compute import Oracle, State
@@ -52,6 +53,15 @@ def stored(
     adapters = oracle.network.adapters.values()
     objects = {vnode: data for vnode, data in weights(oracle).items() if vnode not in adapters}
     return _added(a_release(name, network, objects, tokenizer), network, objects, number)
+
+
+def of_real_size(name: str, network: Network, prefix: str, tokenizer: TokenizerRef | None) -> dict[str, bytes]:
+    """Return the store objects of the store's first release, which claims two bytes a parameter. Its weights begin with ``prefix``."""
+    counts = {v: sum(p.elements for p in info.parameters) for v, info in rewritten(network, TRAINING).vnodes.items()}
+    objects: dict[str, bytes] = {vnode: f"{prefix} {vnode}".encode() for vnode, count in counts.items() if count}
+    release = a_release(name, network, objects, tokenizer)
+    sized = {vnode: replace(each, size_bytes=2 * counts[vnode]) for vnode, each in release.weights.items()}
+    return _added(replace(release, weights=sized), network, objects, 1)
 
 
 def served(number: int) -> dict[str, bytes]:

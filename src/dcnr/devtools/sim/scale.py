@@ -15,8 +15,9 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import LIMITS, Limits
+from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
-from dcnr.devtools.sim.cost_model import CostModel, CostModelExecutor, kind_of
+from dcnr.devtools.sim.cost_model import BASE, CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Driver
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import capabilities_of, dataset, peer_id
@@ -47,7 +48,15 @@ _JOINING_US = 5_000_000
 _PAUSE_BYTES = 64 << 10
 """Granularity of the bandwidth simulation: rates are recomputed at most once in the time that a PNode needs to upload this many bytes."""
 _CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
-_STRETCHED = ("heartbeat_interval_s", "yellow_after_s", "red_after_s", "red_most_s", "stored_repeat_s", "lease_s")
+_STRETCHED = (
+    "heartbeat_interval_s",
+    "yellow_after_s",
+    "red_after_s",
+    "red_most_s",
+    "stored_repeat_s",
+    "lease_s",
+    "gossip_interval_s",
+)
 _BATCH_US = 10_000
 """Duration of a batch of events, after which the driver of a busy orchestrator asks for the next deadline."""
 _CLASS = "1" * 64
@@ -68,6 +77,10 @@ class ScaleSetting:
     """Range from which the one-way latency of each pair is drawn."""
     stay_s: float = 0.0
     """Mean time after which a PNode is killed, and a new one of the same speed starts; 0 = never."""
+    thread_gflops: float = math.inf
+    """Speed of the fastest thread. A faster PNode has several equal threads, each of which computes a microbatch of its own."""
+    trusted_every: int = 0
+    """In a community with audits, one of so many PNodes is trusted, evenly spread over ``gflops``; 0 = no community."""
     heartbeat_factor: int = 1
     """Factor by which the heartbeat interval is stretched, because heartbeats would be most of the events. That changes no step as long as
     PNodes close their links when they leave. The orchestrator's time for them is multiplied by it."""
@@ -76,18 +89,28 @@ class ScaleSetting:
     def limits(self) -> Limits:
         return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED})
 
+    def capabilities(self, name: str, gflops: float) -> m.Capabilities:
+        """Return a PNode's capabilities. The upload limit stands in for the bandwidth that real I/O code measures."""
+        return replace(
+            capabilities_of(name, _CLASS, MEMORY_BYTES, 1.0),
+            gflops=gflops,
+            threads=max(math.ceil(gflops / self.thread_gflops), 1),
+            contributing_class=_CLASS,
+            upload_limit_bytes_per_s=self.line.up_bytes_per_s,
+        )
+
     def problem(self) -> Problem:
         """Return the placement problem that ``dcnr plan`` would solve for this setting."""
         candidates = (
             candidate(
                 peer_id(number),
-                _capabilities(f"pnode-{number}", gflops, self.line),
+                self.capabilities(f"pnode-{number}", gflops),
                 MEMORY_BYTES,
                 upload_bytes_per_s=self.line.up_bytes_per_s,
             )
             for number, gflops in enumerate(self.gflops, 1)
         )
-        network = rewritten(analyse(self.definition), TRAINING)
+        network = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
         return training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
 
 
@@ -101,7 +124,7 @@ class ScaleResult:
     tokens_per_s: float
     phases_s: dict[str, float]
     """Mean duration of the phases between two updates: until half of the PNodes have the ``weights``, until the last of the
-    ``microbatches`` is in a gradient sum, until the ``sums`` are reduced, and the optimizer's ``update``."""
+    ``microbatches`` is in a gradient sum, until the ``sums`` are reduced and audited, and the optimizer's ``update``."""
     sent_bytes: dict[str, float]
     """Bytes sent per PNode and step, by kind of object. Aborted transfers are not counted."""
     orchestrator_cores: float
@@ -110,15 +133,30 @@ class ScaleResult:
     """Number of PNodes that left and were replaced during the measured steps."""
     placements: int
     """Number of times that the session was placed again during the measured steps, such as after the loss of its updaters."""
+    base_s: float
+    """With LoRA, the time from the session's creation until as many PNodes as the setting has have loaded the base model."""
+    founder_bytes: int
+    """Bytes of the base model that the orchestrator has uploaded, to later PNodes too."""
+    audits: int
+    """Number of gradient sums that were audited during the measured steps."""
+
+
+@dataclass(slots=True)
+class _Queue:
+    """A FIFO queue of a worker process's tasks, of which the first ``threads`` run."""
+
+    threads: int
+    running: list[e.Compute] = field(default_factory=list)
+    waiting: deque[e.Compute] = field(default_factory=deque)
 
 
 @dataclass(slots=True)
 class _Worker:
-    """A PNode's data-parallel worker process, with two concurrent FIFO queues: microbatches, and all other tasks."""
+    """A PNode's data-parallel worker process, with two concurrent queues: microbatches, and all other tasks."""
 
     executor: CostModelExecutor
-    microbatches: deque[e.Compute] = field(default_factory=deque)
-    others: deque[e.Compute] = field(default_factory=deque)
+    microbatches: _Queue
+    others: _Queue
 
 
 @dataclass(slots=True)
@@ -163,6 +201,9 @@ class ScaleWorld(Driver):
         """Time at which each step was reported to the client."""
         self._counts: Counter[str] = Counter()
         self._sent: Counter[str] = Counter()
+        self._opened_us: dict[str, int] = {}
+        """Time at which each PNode first loaded the model."""
+        self._founder_bytes = self._certified = 0
         self._orchestrator_s = 0.0
         self._arming = False
         self._orchestrator = self._add("orchestrator", 0.0, SERVER, self._build_orchestrator)
@@ -170,10 +211,12 @@ class ScaleWorld(Driver):
     def measure(self, steps: int, patience_s: float) -> ScaleResult:
         """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
         self.start(self._orchestrator)
-        for gflops in self._setting.gflops:
-            self.after(self.random.randrange(_JOINING_US), partial(self._join, gflops))
+        every = self._setting.trusted_every
+        for number, gflops in enumerate(self._setting.gflops):
+            trusted = every > 0 and number % every == every // 2
+            self.after(self.random.randrange(_JOINING_US), partial(self._join, gflops, trusted))
         self.after(2 * _JOINING_US, self._train)
-        while not self._done_us or self._counts["opened"] < len(self._setting.gflops):
+        while not self._done_us or len(self._opened_us) < len(self._setting.gflops):
             self._run_to(len(self._done_us) + 1, patience_s)
         first = len(self._done_us)
         self._orchestrator_s, self._sent, self._counts = 0.0, Counter(), Counter()
@@ -189,6 +232,9 @@ class ScaleWorld(Driver):
             orchestrator_cores=self._orchestrator_s / seconds,
             lost=self._counts["lost"],
             placements=self._counts["placements"],
+            base_s=(sorted(self._opened_us.values())[len(setting.gflops) - 1] - 2 * _JOINING_US) / 1e6,
+            founder_bytes=self._founder_bytes,
+            audits=self._counts["audited"],
         )
 
     def _run_to(self, step: int, patience_s: float) -> None:
@@ -211,6 +257,8 @@ class ScaleWorld(Driver):
     def _carried(self, source: Process, sink: Process, data: bytes, size_bytes: int) -> None:
         if source is not self._orchestrator:
             self._sent[kind_of(data)] += size_bytes
+        elif kind_of(data) == BASE:
+            self._founder_bytes += size_bytes
 
     # --- processes -----------------------------------------------------------------------------------------
 
@@ -221,9 +269,10 @@ class ScaleWorld(Driver):
             role=role,
             peer=peer_id(self.random.getrandbits(128)),
             address=f"{name}:50051",
-            capabilities=_capabilities(name, gflops, line),
+            capabilities=self._setting.capabilities(name, gflops),
             build=build,
             speed=1.0,
+            local=False,
         )
         self.add(process)
         self._lines.connect(name, line)
@@ -237,6 +286,7 @@ class ScaleWorld(Driver):
             secret=start.secret,
             limits=self.limits,
             seed=start.seed,
+            **(community.orchestrator(start) if self._setting.trusted_every else {}),
         )
 
     def _build_pnode(self, start: StartArguments) -> PNodeMachine:
@@ -248,22 +298,29 @@ class ScaleWorld(Driver):
             fence=start.fence,
             limits=self.limits,
             seed=start.seed,
+            **(community.member(start) if self._setting.trusted_every else {}),
         )
 
-    def _join(self, gflops: float) -> None:
+    def _join(self, gflops: float, trusted: bool) -> None:
         process = self._add("pnode", gflops, self._setting.line, self._build_pnode)
+        if self._setting.trusted_every:
+            self.store.objects |= community.members([process.peer])
+        if trusted:
+            self._certified += 1
+            self.store.objects |= community.certificates([process.peer], self._certified)
         self.start(process)
 
         def leave() -> None:
             self._counts["lost"] += 1
             self.stop(process, "it leaves")
-            self._join(gflops)
+            self._join(gflops, trusted)
 
         if self._setting.stay_s:
             self.after(round(1e6 * self.random.expovariate(1 / self._setting.stay_s)), leave)
 
     def _equip(self, process: Process) -> None:
-        self._workers[process.name] = _Worker(CostModelExecutor(process, self._sizes))
+        executor = CostModelExecutor(process, self._sizes)
+        self._workers[process.name] = _Worker(executor, _Queue(process.capabilities.threads), _Queue(1))
 
     def _died(self, process: Process, slow: bool) -> None:
         self.data.died(process)
@@ -273,6 +330,9 @@ class ScaleWorld(Driver):
     def _train(self) -> None:
         setting, manifest = self._setting, dataset(self._setting.context, self._setting.recipe.batch_size)
         self.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
+        base = "" if setting.recipe.lora is None else BASE
+        if base:
+            self.store.objects |= releases.of_real_size(base, analyse(setting.definition), BASE, manifest.tokenizer)
 
         def call(message: Any, then: Callable[[Any], None]) -> None:
             def reply(answer: Any, last: bool) -> None:
@@ -284,7 +344,8 @@ class ScaleWorld(Driver):
 
         def create(created: m.NetworkCreated) -> None:
             recipe = json_bytes(setting.recipe.to_json())
-            call(m.CreateSession(network=created.network, dataset=manifest.id, recipe=recipe, nonce="scale"), follow)
+            message = m.CreateSession(network=created.network, dataset=manifest.id, recipe=recipe, nonce="scale")
+            call(replace(message, init_from=base), follow)
 
         def follow(created: m.SessionCreated) -> None:
             call(m.FollowSession(session=created.session, after_step=0), self._on_event)
@@ -339,48 +400,57 @@ class ScaleWorld(Driver):
             case e.Compute(worker=1, what=what):
                 worker = self._workers[process.name]
                 queue = worker.microbatches if isinstance(what, t.Microbatch) else worker.others
-                queue.append(effect)
-                if len(queue) == 1:
-                    self._begin(process, worker, queue)
+                queue.waiting.append(effect)
+                self._begin(process, worker, queue)
+            case e.Emit(kind="audited"):
+                self._counts["audited"] += 1
             case e.Persist(key=key):
                 self.after(_DISK_US, partial(self.deliver, process, e.Persisted(key=key)), process)
-            case e.Settle():
+            case e.Settle() | e.Retain():
                 pass
             case _:
                 super()._perform(process, effect)
 
-    def _begin(self, process: Process, worker: _Worker, queue: deque[e.Compute]) -> None:
-        first = queue[0]
-        if isinstance(first.what, _CHANGES):
-            last = first.what.step if isinstance(first.what, t.UpdateModel | t.ApplyUpdate) else math.inf
-            running = next(iter(worker.microbatches), None)
-            while worker.microbatches and worker.microbatches[0].what.step <= last:
-                failed = e.ComputeFailed(task=worker.microbatches.popleft().task, reason="the step is over")
-                self.after(1, partial(self.deliver, process, failed), process)
-            if worker.microbatches and worker.microbatches[0] is not running:
-                self._begin(process, worker, worker.microbatches)
-        if isinstance(first.what, t.UpdateModel):
-            self._times.setdefault(first.what.step, _StepTimes()).gathered_us = self.now_us
+    def _begin(self, process: Process, worker: _Worker, queue: _Queue) -> None:
+        """Start waiting tasks on the queue's free threads."""
 
-        def finish() -> None:
-            if not queue or queue[0] is not first:
-                return
-            queue.popleft()
-            event = self._execute(worker, first)
-            if queue:
+        def finish(task: e.Compute) -> None:
+            if task in queue.running:
+                queue.running.remove(task)
+                event = self._execute(process, worker, task)
                 self._begin(process, worker, queue)
-            self.deliver(process, event)
+                self.deliver(process, event)
 
-        self.after(1 + round(1e6 * worker.executor.seconds(first.what)), finish, process)
+        while queue.waiting and len(queue.running) < queue.threads:
+            queue.running.append(task := queue.waiting.popleft())
+            if isinstance(task.what, _CHANGES):
+                self._abort(
+                    process,
+                    worker,
+                    task.what.step if isinstance(task.what, t.UpdateModel | t.ApplyUpdate) else math.inf,
+                )
+            if isinstance(task.what, t.UpdateModel):
+                self._times.setdefault(task.what.step, _StepTimes()).gathered_us = self.now_us
+            self.after(1 + round(1e6 * worker.executor.seconds(task.what)), partial(finish, task), process)
 
-    def _execute(self, worker: _Worker, compute: e.Compute) -> e.Event:
+    def _abort(self, process: Process, worker: _Worker, last: float) -> None:
+        """Fail the microbatches of the steps up to ``last``, because the weights change."""
+        queue = worker.microbatches
+        for task in [task for task in (*queue.running, *queue.waiting) if task.what.step <= last]:
+            (queue.running if task in queue.running else queue.waiting).remove(task)
+            self.after(
+                1, partial(self.deliver, process, e.ComputeFailed(task=task.task, reason="the step is over")), process
+            )
+        self._begin(process, worker, queue)
+
+    def _execute(self, process: Process, worker: _Worker, compute: e.Compute) -> e.Event:
         try:
             result = worker.executor.execute(compute.what)
         except KernelError as error:
             return e.ComputeFailed(task=compute.task, reason=str(error))
         match compute.what:
             case t.Open():
-                self._counts["opened"] += 1
+                self._opened_us.setdefault(process.name, self.now_us)
             case t.Credit(step=step):
                 self._times.setdefault(step, _StepTimes()).credited_us = self.now_us
             case t.UpdateModel(step=step):
@@ -388,9 +458,3 @@ class ScaleWorld(Driver):
             case t.ApplyUpdate(step=step):
                 self._times[step].applied_us.append(self.now_us)
         return e.Computed(task=compute.task, result=result)
-
-
-def _capabilities(name: str, gflops: float, line: Bandwidth) -> m.Capabilities:
-    """Return a PNode's capabilities. The upload limit stands in for the bandwidth that real I/O code measures."""
-    basic = capabilities_of(name, _CLASS, MEMORY_BYTES, 1.0)
-    return replace(basic, gflops=gflops, contributing_class=_CLASS, upload_limit_bytes_per_s=line.up_bytes_per_s)

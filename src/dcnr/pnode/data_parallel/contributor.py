@@ -7,6 +7,7 @@ late, lost and repeated messages do no harm.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from itertools import islice
 
 from dcnr.config import Limits
@@ -16,6 +17,7 @@ from dcnr.machine import Admit, Effect, Fetch, Fetched, Instant, Send, Settle, T
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
+from dcnr.model.network import Network
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.base_download import BaseDownload
 from dcnr.pnode.data_parallel.exchange import ShardExchange, discard_received, release_shards
@@ -27,6 +29,12 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 from dcnr.session.record import Record
 from dcnr.session.rows import microbatch_rows
+
+
+@lru_cache(maxsize=1)
+def _network(record: bytes, definition: bytes) -> Network:
+    """Returns a session's model. The analysis takes a tenth of a second, and a PNode that refuses a session is asked again and again."""
+    return Record.from_bytes(record).computed(analyse(from_canonical_json(definition)))
 
 
 class ContributorSession:
@@ -47,7 +55,7 @@ class ContributorSession:
         """Parses a contributor's ticket. Raises ``DCNRError``, ``ValueError``, ``KeyError`` or ``TypeError`` if it cannot be used."""
         self.ticket = ticket
         self.record = Record.from_bytes(ticket.record)
-        self.network = self.record.computed(analyse(from_canonical_json(ticket.definition)))
+        self.network = _network(ticket.record, ticket.definition)
         rows, delay = self.record.recipe.rows, self.record.recipe.delay
         one, two = (contributor_bytes(self.network, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one

@@ -1,0 +1,100 @@
+"""``dcnr bench scale --lora``: LoRA on a model of 600 million parameters, in the simulated scenario of
+:mod:`dcnr.devtools.bench.scale_simulated`, without and with audits."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+from dcnr.devtools.bench import scale_simulated as scenario
+from dcnr.devtools.sim.scale import ScaleSetting
+from dcnr.errors import UsageError
+from dcnr.huggingface import read_definition
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA
+
+CONFIG: dict[str, Any] = {
+    "model_type": "qwen3",
+    "hidden_size": 1024,
+    "num_hidden_layers": 28,
+    "num_attention_heads": 16,
+    "num_key_value_heads": 8,
+    "head_dim": 128,
+    "intermediate_size": 3072,
+    "vocab_size": 151_936,
+    "tie_word_embeddings": True,
+    "max_position_embeddings": 40_960,
+    "rms_norm_eps": 1e-6,
+}
+"""The shape of Qwen3-0.6B."""
+CONTEXT = 512
+THREAD_GFLOPS = 100.0
+TRUSTED_EVERY = 5
+PNODES, PNODES_MOST = 100, 1000
+BATCHES = {1024: (1400.0, 6), 32: (300.0, 24)}
+"""For each number of sequences per step: the goal in tokens per second without audits, and the measured steps per round."""
+STEPS_MOST_PNODES = 2
+
+
+def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
+    """Yield the figures of 100 PNodes, or of ``pnodes`` if these are fewer. A thousand PNodes are simulated only once, and without audits."""
+    if pnodes < TRUSTED_EVERY:
+        raise UsageError(
+            f"--pnodes with --lora: found {pnodes}, expected at least {TRUSTED_EVERY}, of which one is trusted"
+        )
+    definition = _definition()
+    for trusted_every in (0, TRUSTED_EVERY):
+        for batch, (goal, steps) in BATCHES.items():
+            chosen = setting(definition, min(pnodes, PNODES), batch, trusted_every)
+            yield from _figures(chosen, steps, rounds, None if trusted_every or pnodes < PNODES else goal)
+    if pnodes >= PNODES_MOST:
+        yield from _figures(setting(definition, PNODES_MOST, max(BATCHES), 0), STEPS_MOST_PNODES, 1, None)
+
+
+def _definition() -> Definition:
+    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
+        Path(folder, "config.json").write_text(json.dumps(CONFIG))
+        return read_definition(Path(folder), context=CONTEXT)
+
+
+def setting(definition: Definition, count: int, batch: int, trusted_every: int) -> ScaleSetting:
+    homes = scenario.homes(count, batch)
+    return replace(
+        homes,
+        definition=definition,
+        context=CONTEXT,
+        recipe=replace(homes.recipe, lora=LoRA()),
+        thread_gflops=THREAD_GFLOPS,
+        trusted_every=trusted_every,
+    )
+
+
+def _figures(chosen: ScaleSetting, steps: int, rounds: int, goal: float | None) -> Iterator[dict[str, Any]]:
+    count, tokens, every = len(chosen.gflops), chosen.recipe.batch_size * CONTEXT, chosen.trusted_every
+    results = scenario.simulate(chosen, steps, rounds)
+    value, against = scenario.tokens_per_s(results), scenario.described(chosen)
+    name = f"lora_{count}_{tokens}" + "_audited" * bool(every)
+    figure = scenario.figure_of(name, value, "tokens/s", against, results)
+    if every:
+        figure["against"] += f", {1 / every:.0%} of them trusted, the others new at the start"
+        figure["audits_per_step"] = round(fmean(each.audits for each in results) / steps, 1)
+    else:
+        figure["planned"] = round(tokens / scenario.planned_step(chosen).step_s, 1)
+    yield figure | ({} if goal is None else {"goal": goal, "holds": value >= goal})
+    if not every and chosen.recipe.batch_size == max(BATCHES):
+        base_bytes = 2 * analyse(chosen.definition).parameter_count
+        copies = max(each.founder_bytes for each in results) / base_bytes
+        against = f"a base model of {base_bytes / 1e9:.2f} GB, {against}"
+        yield scenario.figure_of(f"founder_upload_{count}", copies, "copies", against) | {
+            "goal": 2,
+            "holds": copies <= 2,
+        }
+        yield scenario.figure_of(
+            f"base_{count}", fmean(each.base_s for each in results), "s", f"until all have {against}"
+        )
