@@ -55,8 +55,8 @@ def test_with_a_delay_a_step_is_computed_while_the_one_before_is_exchanged() -> 
 
 
 def test_pnodes_that_leave_are_replaced_by_some_that_get_the_weights() -> None:
-    chosen = replace(setting(4), stay_s=100.0)
-    found = ScaleWorld(chosen, seed=3).measure(10, PATIENCE_S)
+    chosen = replace(setting(4), stay_s=200.0)
+    found = ScaleWorld(chosen, seed=0).measure(10, PATIENCE_S)
     assert found.lost > 0
     assert found.sent_bytes["weights"] > 0
 

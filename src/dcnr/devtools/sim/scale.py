@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise
-from statistics import median
+from statistics import fmean, median
 from typing import Any
 
 from dcnr import machine as e
@@ -124,7 +124,8 @@ class ScaleResult:
     tokens_per_s: float
     phases_s: dict[str, float]
     """Mean duration of the phases between two updates: until half of the PNodes have the ``weights``, until the last of the
-    ``microbatches`` is in a gradient sum, until the ``sums`` are reduced and audited, and the optimizer's ``update``."""
+    ``microbatches`` is in a gradient sum, until the ``sums`` are reduced, and the optimizer's ``update``. In a community,
+    ``audits`` is the time after the microbatches in which some are computed again."""
     sent_bytes: dict[str, float]
     """Bytes sent per PNode and step, by kind of object. Aborted transfers are not counted."""
     orchestrator_cores: float
@@ -165,6 +166,9 @@ class _StepTimes:
 
     applied_us: list[int] = field(default_factory=list)
     """Time at which each contributor applied the step's update."""
+    credited: set[int] = field(default_factory=set)
+    computed_us: int = 0
+    """Time at which every microbatch had been added to a sum once. Audits and repetitions follow until ``credited_us``."""
     credited_us: int = 0
     gathered_us: int = 0
     updated_us: int = 0
@@ -252,6 +256,9 @@ class ScaleWorld(Driver):
             ends = before.updated_us, applied_us, times.credited_us, times.gathered_us, times.updated_us
             for name, begin, end in zip(tuple(phases_s), ends, ends[1:], strict=False):
                 phases_s[name] += (end - begin) / 1e6 / len(steps)
+        if self._setting.trusted_every:
+            phases_s["audits"] = fmean(self._times[n].credited_us - self._times[n].computed_us for n in steps) / 1e6
+            phases_s["microbatches"] -= phases_s["audits"]
         return phases_s
 
     def _carried(self, source: Process, sink: Process, data: bytes, size_bytes: int) -> None:
@@ -451,8 +458,12 @@ class ScaleWorld(Driver):
         match compute.what:
             case t.Open():
                 self._opened_us.setdefault(process.name, self.now_us)
-            case t.Credit(step=step):
-                self._times.setdefault(step, _StepTimes()).credited_us = self.now_us
+            case t.Credit(step=step, microbatches=microbatches):
+                times = self._times.setdefault(step, _StepTimes())
+                times.credited_us = self.now_us
+                if not times.credited.issuperset(microbatches):
+                    times.credited.update(microbatches)
+                    times.computed_us = self.now_us
             case t.UpdateModel(step=step):
                 self._times[step].updated_us = self.now_us
             case t.ApplyUpdate(step=step):

@@ -16,8 +16,8 @@ SLOWER = 2.0
 """Factor by which an untrusted auditor may be slower than the audited PNode or the fastest trusted one. It also scales audit deadlines."""
 SLOWEST = 20.0
 """An untrusted auditor may never be more than this many times slower than the fastest trusted PNode."""
-SLACK = 1.25
-"""Factor by which a step's audits may take longer than necessary, so that there is a choice of auditors, which nobody can predict."""
+SLACK = 0.25
+"""Fraction of the longest audit by which a step's audits may end later than possible, so that there is a choice of auditors, which nobody can predict."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,4 +82,5 @@ def schedule(
             free_s[auditor] = ends_s[auditor]
         return chosen, max(free_s.values())
 
-    return assign(SLACK * assign(0.0)[1])[0]
+    longest_s = max((min(each.values(), default=0.0) for each in options.values()), default=0.0)
+    return assign(assign(0.0)[1] + SLACK * longest_s)[0]
