@@ -113,3 +113,14 @@ def test_text_has_rows_of_the_context_of_the_recipe(net, tmp_path):
     session = net.train("chat", text, steps=1, batch_size=4, context=16)
     session.wait()
     assert Record.from_bytes(session.info().record).context == 16
+
+
+def test_a_model_imported_with_a_short_context_trains_and_serves_up_to_its_positions(local, net, tmp_path):
+    net.add_release(read_pretrained(small_qwen3.write(tmp_path / "short"), context=32), name="short")
+    session = net.train("short", RECORDS, steps=1, batch_size=4, context=small_qwen3.POSITIONS)
+    session.wait()
+    assert Record.from_bytes(session.info().record).recipe.context > 100
+    for model in ("short", session.id):
+        body = json.dumps({"model": model, "messages": talk("x" * 100), "max_tokens": 1}).encode()
+        with urllib.request.urlopen(f"http://{local.gateways[0].address}/v1/chat/completions", body) as response:
+            assert json.load(response)["usage"]["prompt_tokens"] > 100
