@@ -125,7 +125,8 @@ def ignore_gather(
     ("kind", "reason"), [("crash", "its link closed"), ("compute", "injected failure"), ("drain", "it leaves")]
 )
 def test_the_other_updater_goes_on(seen: Seen, kind: str, reason: str, updater: int) -> None:
-    seen.run(fault(kind, 2, updater))
+    # A failure of a repeated microbatch that has outlived its step would not matter.
+    seen.run(fault(kind, 2, updater, delay_s=0.16 if kind == "compute" else 0.0))
     assert seen.lost()[0] == updater
     assert seen.lost()[1].startswith(reason)
 

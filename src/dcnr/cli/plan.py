@@ -224,6 +224,7 @@ def plan(
         optimizer=make_optimizer(optimizer, momentum=momentum),
         lora=make_lora(lora, lora_rank, lora_alpha, lora_targets),
         columns=parse_columns(column or ()),
+        unchosen=("lr",),
         **{name: value for name, value in options.items() if value is not None},
     )
     if chosen.steps is not None and chosen.epochs is not None:
