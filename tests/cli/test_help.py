@@ -75,7 +75,7 @@ def test_headings_of_options_are_in_the_order_of_their_first_use() -> None:
 def test_all_defaults_are_shown_in_one_form() -> None:
     for path, _ in visible(parser()):
         assert not re.search(r"Default:|\]\s+\[(x|\d|default)", help_of(*path)), path
-    assert "Batches per evaluation. [default: 4; x>=1]" in " ".join(help_of("train").split())
+    assert "Batches per evaluation. [default: 4; with LoRA 64 examples; x>=1]" in " ".join(help_of("train").split())
 
 
 @pytest.fixture

@@ -151,6 +151,8 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     say("recipe")
     if "extensions" in recipe:
         recipe["extensions"] = added_rates(recipe["extensions"])
+    if "lora" in recipe:
+        recipe["lora"] = str(Record.from_bytes(files.record).recipe.lora)
     print_fields({f"  {name.replace('_', ' ')}": in_words(value) for name, value in recipe.items()})
     if optimizers:
         say("VNodes with their own optimizer")
@@ -158,7 +160,9 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     say("placement")
     for peer in sorted(set(placement.values())):
         twin = f" and {names.of(twins[peer][:12])}" if peer in twins else ""
-        say(f"  {names.of(peer[:12])}{twin}: {' '.join(v for v, p in placement.items() if p == peer)}")
+        hosted = [vnode for vnode, host in placement.items() if host == peer]
+        whole = len(hosted) == len(placement) > 100  # The names of a pretrained model's VNodes would fill the screen.
+        say(f"  {names.of(peer[:12])}{twin}: {f'all {len(hosted)} VNodes' if whole else ' '.join(hosted)}")
 
 
 @app.command("follow")

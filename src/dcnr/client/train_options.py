@@ -82,7 +82,8 @@ class TrainOptions(RecipeOptions):
         if epochs is not None and (type(epochs) is not int or epochs < 1):
             raise UsageError(f"epochs must be an integer of at least 1, found {epochs!r}", argument="epochs")
         chosen = {one.name: value for one in fields(RecipeOptions) if (value := getattr(self, one.name)) is not None}
-        batch, chosen["microbatches"] = defaults.batches(self.batch_size, self.microbatches, data, lora=lora)
+        batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora)
+        chosen.update(batch_size=batch, microbatches=microbatches)
         if lora and self.weight_gradients == "step":
             chosen.setdefault("gradient_bits", 8)
         recipe = Recipe(
@@ -90,7 +91,7 @@ class TrainOptions(RecipeOptions):
             optimizer=self.optimizer or Optimizer(),
             schedule=self.schedule or Schedule(),
             lora=self.lora,
-            **chosen | {"batch_size": batch},
+            **chosen,
         )
         if data is None:
             return recipe
