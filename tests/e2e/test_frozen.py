@@ -103,7 +103,8 @@ def test_three_contributors_of_which_one_is_killed_have_the_bits_of_the_oracle(t
         assert {file.stem for file in (tmp_path / "store" / WEIGHTS).iterdir()} == set(NAMES.values())
 
 
-@pytest.mark.parametrize(("pnodes", "redundancy"), [(2, 1), pytest.param(4, 2, marks=pytest.mark.trial)])
+@pytest.mark.trial
+@pytest.mark.parametrize(("pnodes", "redundancy"), [(2, 1), (4, 2)])
 def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_passes_audits(
     tmp_path: Path, pnodes: int, redundancy: int
 ) -> None:

@@ -25,7 +25,7 @@ __all__ = ["seen"]
 LORA = with_lora(PLAN)
 
 
-@pytest.mark.parametrize(("seed", "contributors"), [(2, 0), (11, 0), (2, 1), (4, 1)])
+@pytest.mark.parametrize(("seed", "contributors"), [(2, 0), (2, 1), (186, 1), (195, 1)])
 def test_seeds_with_faults(seed: int, contributors: int) -> None:
     outcome = run_seed(seed, only=Only(lora=1, contributors=contributors))
     assert outcome.ok, outcome.violation

@@ -125,6 +125,7 @@ class ReadOnlyPlacement(ABC):
             return
         problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
         if hosted:
+            owner.yielding[self.id] = self.lose
             free = (replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None)) for c in problem.candidates)
             problem = replace(problem, candidates=tuple(free))
         if operator:
@@ -262,6 +263,7 @@ class ReadOnlyPlacement(ABC):
     def close(self) -> None:
         self.closed = True
         self.registry.placements.pop(self.id, None)
+        self.owner.yielding.pop(self.id, None)
         for peer in sorted(self.hosts):
             if self.effects.nodes.usable(peer) is not None:
                 self.effects.send(peer, m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(1)))

@@ -80,6 +80,7 @@ class Placing:
         session.interrupt()
         if session.phase not in (Phase.STARTING, Phase.ACQUIRING):
             session.become(Phase.RECOVERING)
+        session.make_room()
         session.flows.start(self._place())
 
     async def _place(self) -> None:
@@ -230,6 +231,7 @@ class Placing:
         session = self._session
         session.interrupt()
         session.become(Phase.RECOVERING)
+        session.make_room()
         self.next_kind = Kind.MOVE
         session.flows.start(self._log(answer, base))
 

@@ -73,6 +73,8 @@ class Session(ABC):
         self.ticketed = False
         """Whether tickets were sent for the newest placement. Answers to older tickets are ignored."""
         self.takeover: Takeover | None = None
+        self.yielding: dict[SessionId, Callable[[str], None]] = {}
+        """Evaluations and forward passes that use memory beside the session's hosts, each with the function that ends it for a reason."""
         self.flows = Flows(beside=effects.flows)
         """Runner of the coroutine that acquires or places the session. At most one runs at a time, and ``interrupt`` cancels it."""
         self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
@@ -221,6 +223,11 @@ class Session(ABC):
         """Abort the placement or takeover that is in progress."""
         self.flows.stop()
         self.ticketed, self.takeover = False, None
+
+    def make_room(self) -> None:
+        """End the evaluations and forward passes whose memory the session's next placement may need."""
+        for end in list(self.yielding.values()):
+            end("the session is placed again")
 
     def suspend(self, step: int, reason: str) -> None:
         """End the session at its newest checkpoint, so that it can be resumed. ``reason`` refers to ``step``."""

@@ -215,7 +215,7 @@ class Hosts(dict[SessionId, Host]):
     def _make_room(self, host: Host) -> int:
         """Evicts audits and contributions if the host needs their memory. Returns the number of bytes that are still missing."""
         # The host is accepted only when its predecessors have released their memory.
-        before = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
+        before = sum(h.reserved_bytes for h in self.retired if _frees_memory_for(h) == host.session)
         contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
         host.fit(self.free_bytes() + before + contributing)
         missing = host.reserved_bytes - self.free_bytes() - before
@@ -229,7 +229,7 @@ class Hosts(dict[SessionId, Host]):
 
     def _accept_ready(self) -> None:
         """Accept hosts whose fence is written and whose predecessors' tasks have ended."""
-        busy = {h.session for h in self.retired}
+        busy = set(map(_frees_memory_for, self.retired))
         for host in self.values():
             if not host.accepted and host.fence_written and host.session not in busy:
                 self._accept(host)
@@ -388,6 +388,11 @@ class Hosts(dict[SessionId, Host]):
             self._out.append(Discard(session=session, keep=message.keep, guarded=True))
         if (host := self.commanded(peer, session, epoch)) is not None:
             host.obey(peer, message)
+
+
+def _frees_memory_for(dropped: Host) -> SessionId:
+    """The session whose next host waits for a dropped host's memory. The evaluation of a LoRA session yields to its training."""
+    return dropped.stored_in if dropped.serving and dropped.network.frozen else dropped.session
 
 
 def _is_name(session: SessionId) -> bool:
