@@ -283,6 +283,19 @@ def test_the_founders_own_pnodes_upload_nothing_to_other_machines() -> None:
     assert club.copies() - before == 1
 
 
+def test_a_paused_pnode_and_one_with_a_tiny_upload_limit_are_not_asked() -> None:
+    club = Club()
+    club.finish(holders := club.join(2))
+    club.deliver(holders[0], e.Pause(on=True))
+    club.stop(holders[1], "it gets a limit")
+    holders[1].capabilities = replace(holders[1].capabilities, upload_limit_bytes_per_s=20e3)
+    club.start(holders[1])
+    club.wait(60)
+    before = club.copies(*holders)
+    club.finish(club.join())
+    assert club.copies(*holders) == before
+
+
 def test_a_restarted_orchestrator_learns_who_has_which_pieces() -> None:
     club = Club()
     pnodes = club.join(5)

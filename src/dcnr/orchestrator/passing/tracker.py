@@ -80,6 +80,8 @@ class WeightTracker:
             elif sha256 in cache.wanted:
                 self._unknown[sha256] = None
         self._update(peer, cache)
+        if cache.wanted and not self._checking:
+            self._follow_routes()
         self._swarm.advance()
         if self._unknown and not self._cutting:
             self._cutting = True
@@ -108,14 +110,17 @@ class WeightTracker:
     def _update(self, peer: PeerId, cache: _Cache) -> None:
         self._swarm.update(peer, cache.route, cache.has, cache.wants if cache.route.reads else 0)
 
+    def _follow_routes(self) -> None:
+        for peer, cache in self._caches.items():
+            if (route := self._route(peer)) != cache.route:
+                cache.route = route
+                self._update(peer, cache)
+
     async def _check(self) -> None:
         """Follows changes of the PNodes' reachability and enforces deadlines, until nobody waits."""
         while self._cutting or any(cache.wants & ~cache.has for cache in self._caches.values()):
             await self._effects.pause(_CHECK_S)
-            for peer, cache in self._caches.items():
-                if (route := self._route(peer)) != cache.route:
-                    cache.route = route
-                    self._update(peer, cache)
+            self._follow_routes()
             self._swarm.check()
         self._checking = False
 
