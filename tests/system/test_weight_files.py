@@ -79,6 +79,9 @@ async def test_a_pnode_serves_a_piece_only_against_the_token_of_its_object(tmp_p
     for token in ("", piece_token(store.secret, B), piece_token(b"of another start", A)):
         with pytest.raises(Refused):
             await store.get_object(key, token)
+    for other in (key.replace("/600-", "/-600-"), f"{key}0000000", key.replace(A, ".."), f"{key}/"):
+        with pytest.raises(Refused):
+            await store.get_object(other, piece_token(store.secret, A))
     with pytest.raises(NotFound):
         await store.get_object(cut(A, 2000, 600)[1].key, piece_token(store.secret, A))
     home.close()

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 
 from dcnr.ids import Sha256
 from dcnr.session import tokens
+from dcnr.session.dataset import is_sha256
 
-_KEY = re.compile(r"releases/pieces/([0-9a-f]{64})/([0-9]{1,15})-([0-9]{1,15})")
+_DIGITS_MOST = 15
+"""Most digits of an offset or a size in a key, so that their sum is a valid position in a file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,8 +31,12 @@ class Piece:
 
 def piece_in(key: str) -> Piece | None:
     """Returns the piece that a key names; ``None`` for a key of another kind."""
-    match = _KEY.fullmatch(key)
-    return None if match is None else Piece(sha256=Sha256(match[1]), offset=int(match[2]), size_bytes=int(match[3]))
+    match key.split("/"):
+        case ["releases", "pieces", sha256, span] if is_sha256(sha256) and span.isascii():
+            offset, _, size = span.partition("-")
+            if all(number.isdecimal() and len(number) <= _DIGITS_MOST for number in (offset, size)):
+                return Piece(sha256=Sha256(sha256), offset=int(offset), size_bytes=int(size))
+    return None
 
 
 def cut(sha256: Sha256, size_bytes: int, piece_bytes: int) -> list[Piece]:
