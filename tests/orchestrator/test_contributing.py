@@ -222,12 +222,12 @@ def test_announced_speeds_count_until_one_is_measured_and_when_a_measurement_has
 
 
 @pytest.mark.parametrize(("seconds", "upload_s", "sums"), [(10.0, 1.0, 4), (10.0, 40.0, 1), (0.1, 0.0, 1)])
-def test_an_untrusted_share_is_split_into_sums_if_that_costs_little(seconds: float, upload_s: float, sums: int) -> None:
+def test_a_share_is_split_into_sums_if_that_costs_little(seconds: float, upload_s: float, sums: int) -> None:
     work, paces = MicrobatchAssignment(1, 32, 1), {A: Throughput(threads=2, seconds=seconds, upload_s=upload_s)}
     work.join(A)
     workload = work.workloads[A]
     while work.waiting:
-        assign_microbatches(work, paces, {A}, Instant(0.0), untrusted={A})
+        assign_microbatches(work, paces, {A}, Instant(0.0), split={A})
         added = sorted(workload.open.given)
         assert work.record(A, 1, [m.Sum(number=workload.sum, microbatches=ranges(added), slices=())], added)
     assert [len(each.given) for each in workload.sums.values()] == [32 // sums] * sums

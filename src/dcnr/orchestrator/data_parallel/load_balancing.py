@@ -21,10 +21,10 @@ from dcnr.protocol.messages import Capabilities
 CHUNK_SHARE = 0.5
 """Fraction of its fair share of the unassigned microbatches that a contributor gets at a time. So chunks are large at first and small at
 the end, when the last contributor to finish decides the step time."""
-AUDITED_SUMS = 4
-"""Number of sums into which an untrusted contributor's share of a long step is split. Several auditors then share its audit, and a lost
-auditor costs less."""
-AUDITED_SUM_S, AUDITED_SUM_UPLOADS = 30.0, 10.0
+SPLIT_SUMS = 4
+"""Number of sums into which a contributor's share of a long step may be split. Less is then lost with the contributor, and several auditors
+share its audit."""
+SPLIT_SUM_S, SPLIT_SUM_UPLOADS = 30.0, 10.0
 """Least time for which such a sum is computed, in seconds and in times for its upload: each costs an upload and a pause of the threads."""
 MICROBATCH_SECONDS = 1e-6, 1e6
 """Bounds to which a contributor's reported seconds per microbatch are clamped."""
@@ -110,11 +110,11 @@ def assign_microbatches(
     now: Instant,
     quota: Quota = Quota(),
     busy: Collection[PeerId] = (),
-    untrusted: Collection[PeerId] = (),
+    split: Collection[PeerId] = (),
 ) -> None:
     """Assign microbatches to contributors that will soon be idle, and close the sums of those that get none. ``able``: contributors that
-    will soon have the weights. ``busy``: contributors that still compute the previous step, whose shares wait for them. ``untrusted``:
-    contributors whose sums may be audited."""
+    will soon have the weights. ``busy``: contributors that still compute the previous step, whose shares wait for them. ``split``:
+    contributors whose shares are split into several sums."""
     if speeds:
         _expect(speeds.values())
     left = quota.left(assignment)
@@ -126,7 +126,7 @@ def assign_microbatches(
             now,
             quota,
             busy,
-            untrusted,
+            split,
         )
     if not assignment.waiting:
         assignment.end_repetitions()
@@ -147,7 +147,7 @@ def _give(
     now: Instant,
     quota: Quota,
     busy: Collection[PeerId],
-    untrusted: Collection[PeerId],
+    split: Collection[PeerId],
 ) -> None:
     """Assign microbatches in such shares that all contributors' gradient sums would arrive together. One with a slow uplink therefore stops
     earlier, and one that would make the step longer gets nothing."""
@@ -157,12 +157,16 @@ def _give(
     """The contributors that need more microbatches, and how many their open sums can take."""
     for peer, speed in speeds.items():
         if unfinished[peer] <= speed.threads and peer not in busy:
-            room = _room(assignment, peer, speed, assignment.count / rate) if peer in untrusted else assignment.count
+            room = _room(assignment, peer, speed, assignment.count / rate) if peer in split else assignment.count
             hungry |= {peer: room} if room > 0 else {}
     if not hungry:
         return
     # Nobody is left without work for the sake of one that may hang.
-    prompt = {peer: count for peer, count in unfinished.items() if not count or not speeds[peer].overdue(count, now)}
+    prompt = {
+        peer: count + len(assignment.workloads[peer].repeated.keys() - assignment.workloads[peer].computed)
+        for peer, count in unfinished.items()
+        if not count or not speeds[peer].overdue(count, now)
+    }
     shares, left = _shares(assignment, speeds, prompt, now), quota.left(assignment)
     for peer in filter(shares.__contains__, hungry):
         speed, share = speeds[peer], shares[peer]
@@ -176,8 +180,8 @@ def _give(
 
 
 def _room(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput, step_s: float) -> int:
-    """Returns how many more microbatches an untrusted contributor's open sum takes. A full one is closed as soon as it is computed."""
-    sum_s = max(step_s / AUDITED_SUMS, AUDITED_SUM_S, AUDITED_SUM_UPLOADS * speed.upload_s)
+    """Returns how many more microbatches the open sum of a split share takes. A full one is closed as soon as it is computed."""
+    sum_s = max(step_s / SPLIT_SUMS, SPLIT_SUM_S, SPLIT_SUM_UPLOADS * speed.upload_s)
     most, workload = speed.threads * math.ceil(sum_s / speed.microbatch_s), assignment.workloads[peer]
     if workload.idle and len(workload.open.given) >= most:
         assignment.close(peer)

@@ -289,9 +289,9 @@ class DataParallelStep:
         speeds = {peer: self._contributors[peer].throughput for peer in workloads}
         busy = () if self._previous is None else set(filter(self._previous.computes, able))
         quota = self._trust.newcomers(workloads)
-        assign_microbatches(
-            self._assignment, speeds, able, self._session.effects.now, quota, busy, set(filter(untrusted, able))
-        )
+        # Among many contributors, one is lost in most long steps.
+        split = able if len(able) > self._session.effects.limits.reducer_fan_in else set(filter(untrusted, able))
+        assign_microbatches(self._assignment, speeds, able, self._session.effects.now, quota, busy, split)
 
     def _send_work(self, peer: PeerId) -> None:
         """Send a contributor its microbatches, and the weight objects that it must fetch first."""
