@@ -96,6 +96,7 @@ def test_few_microbatches_go_to_the_fastest_threads_and_the_base_is_passed_on() 
     base_bytes = 2 * analyse(chosen.definition).parameter_count
     assert base_bytes <= found.founder_bytes <= 2 * base_bytes
     assert base_bytes / chosen.line.down_bytes_per_s < found.base_s <= found.start_s
+    assert ScaleWorld(replace(chosen, base_cached=True), seed=0).measure(1, PATIENCE_S).founder_bytes == 0
 
 
 def test_a_step_whose_sums_are_all_audited_takes_less_than_three_times_as_long() -> None:

@@ -43,7 +43,8 @@ STEPS_MOST_PNODES = 2
 
 
 def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
-    """Yield the figures of 100 PNodes, or of ``pnodes`` if these are fewer. A thousand PNodes are simulated only once, and without audits."""
+    """Yield the figures of 100 PNodes, or of ``pnodes`` if these are fewer. A thousand PNodes are simulated only once, without audits, and
+    have the base model already."""
     if pnodes < TRUSTED_EVERY:
         raise UsageError(
             f"--pnodes with --lora: found {pnodes}, expected at least {TRUSTED_EVERY}, of which one is trusted"
@@ -54,7 +55,8 @@ def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
             chosen = setting(definition, min(pnodes, PNODES), batch, trusted_every)
             yield from _figures(chosen, steps, rounds, None if trusted_every or pnodes < PNODES else goal)
     if pnodes >= PNODES_MOST:
-        yield from _figures(setting(definition, PNODES_MOST, max(BATCHES), 0), STEPS_MOST_PNODES, 1, None)
+        chosen = replace(setting(definition, PNODES_MOST, max(BATCHES), 0), base_cached=True)
+        yield from _figures(chosen, STEPS_MOST_PNODES, 1, None)
 
 
 def _definition() -> Definition:
@@ -87,7 +89,7 @@ def _figures(chosen: ScaleSetting, steps: int, rounds: int, goal: float | None) 
     else:
         figure["planned"] = round(tokens / scenario.planned_step(chosen).step_s, 1)
     yield figure | ({} if goal is None else {"goal": goal, "holds": value >= goal})
-    if not every and chosen.recipe.batch_size == max(BATCHES):
+    if not every and not chosen.base_cached and chosen.recipe.batch_size == max(BATCHES):
         base_bytes = 2 * analyse(chosen.definition).parameter_count
         copies = max(each.founder_bytes for each in results) / base_bytes
         against = f"a base model of {base_bytes / 1e9:.2f} GB, {against}"

@@ -3,6 +3,7 @@ and object sizes of a real model. Nothing is computed or checked, so that a thou
 
 from __future__ import annotations
 
+import hashlib
 import json
 import math
 from collections import Counter, deque
@@ -24,6 +25,7 @@ from dcnr.devtools.sim.run import capabilities_of, dataset, peer_id
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
+from dcnr.ids import Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -81,6 +83,8 @@ class ScaleSetting:
     """Speed of the fastest thread. A faster PNode has several equal threads, each of which computes a microbatch of its own."""
     trusted_every: int = 0
     """In a community with audits, one of so many PNodes is trusted, evenly spread over ``gflops``; 0 = no community."""
+    base_cached: bool = False
+    """Whether the first PNodes have the base model of LoRA from an earlier session. Those that replace them download it."""
     heartbeat_factor: int = 1
     """Factor by which the heartbeat interval is stretched, because heartbeats would be most of the events. That changes no step as long as
     PNodes close their links when they leave. The orchestrator's time for them is multiplied by it."""
@@ -199,6 +203,11 @@ class ScaleWorld(Driver):
         columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))
         self.data = ThrottledDataService(self, self.store, self.network, columns, self._lines)
         self.data.on_carried = self._carried
+        self._manifest = dataset(setting.context, setting.recipe.batch_size)
+        if setting.recipe.lora is not None:
+            self.store.objects |= releases.of_real_size(
+                BASE, analyse(setting.definition), BASE, self._manifest.tokenizer
+            )
         self._workers: dict[str, _Worker] = {}
         self._times: dict[int, _StepTimes] = {}
         self._done_us: list[int] = []
@@ -312,6 +321,9 @@ class ScaleWorld(Driver):
         process = self._add("pnode", gflops, self._setting.line, self._build_pnode)
         if self._setting.trusted_every:
             self.store.objects |= community.members([process.peer])
+        if self._setting.base_cached and self.now_us <= _JOINING_US:
+            base = (data for data in self.store.objects.values() if data.startswith(BASE.encode()))
+            process.weights |= {Sha256(hashlib.sha256(data).hexdigest()): data for data in base}
         if trusted:
             self._certified += 1
             self.store.objects |= community.certificates([process.peer], self._certified)
@@ -335,11 +347,9 @@ class ScaleWorld(Driver):
     # --- the client ----------------------------------------------------------------------------------------
 
     def _train(self) -> None:
-        setting, manifest = self._setting, dataset(self._setting.context, self._setting.recipe.batch_size)
+        setting, manifest = self._setting, self._manifest
         self.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
         base = "" if setting.recipe.lora is None else BASE
-        if base:
-            self.store.objects |= releases.of_real_size(base, analyse(setting.definition), BASE, manifest.tokenizer)
 
         def call(message: Any, then: Callable[[Any], None]) -> None:
             def reply(answer: Any, last: bool) -> None:
