@@ -91,7 +91,7 @@ def test_a_model_that_no_pnode_holds_is_planned_as_a_pipeline(hub: hub_server.Hu
     printed = dcnr(*command(f"gflops: 40, memory: {need * 3 // 4}", 3)).stdout
     assert "pipeline-parallel on" in printed
     assert "training is not data-parallel, because none has" in printed
-    assert "are missing" in dcnr(*command("gflops: 40, memory: 1MiB")).stderr
+    assert "activations, which shrink with --context" in dcnr(*command("gflops: 40, memory: 1MiB")).stderr
 
 
 @pytest.mark.parametrize(

@@ -237,7 +237,9 @@ def plan(
 
         @cache
         def connect() -> Client:
-            return opened.enter_context(open_client(network, name="" if Path(model).is_file() else model))
+            return opened.enter_context(
+                open_client(network, name="" if chosen.lora or Path(model).is_file() else model)
+            )
 
         source = planned_model(model, connect, offline=candidates is not None)
         if source.release is not None and source.release.lora is not None and chosen.lora in (None, LoRA()):

@@ -98,16 +98,19 @@ def _from_hub(name: str, revision: str) -> PlannedModel:
 
 def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[], Client]) -> PlannedData:
     """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset."""
-    from dcnr.client.fitting import is_files
+    from dcnr.client.fitting import BYTE_TOKENS, is_files
     from dcnr.client.numbering import with_limit
     from dcnr.client.ports import ReadOptions
+    from dcnr.model.metrics import predicts_tokens
     from dcnr.roles.client import TOOLKIT
     from dcnr.session.dataset import Manifest
     from dcnr.session.fit import declared_length
+    from dcnr.session.release import tokenizer_of
 
     source, length = str(options.data), options.context or declared_length(model.written.definition)
     if not source:
-        tokens = options.context or min(length, ASSUMED_TOKENS)
+        tokens = length if options.context or options.lora is None else min(length, ASSUMED_TOKENS)
+        tokens *= predicts_tokens(model.written)
         return PlannedData(size=DataSize(train=ASSUMED_EXAMPLES, validation=0, mean_tokens=tokens, chat=False))
     if stored := not is_files(source):
         try:
@@ -116,6 +119,7 @@ def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
     else:
         reading = ReadOptions(
+            tokenizer=f"bpe:{max(tokenizer_of(model.written.definition, '').vocab, BYTE_TOKENS)}",
             chat_columns=options.columns or {},
             context=options.context,
             tokenizer_data=model.tokenizer,

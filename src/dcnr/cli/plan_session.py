@@ -108,7 +108,7 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         "steps": f"{recipe.steps:,} of {recipe.batch_size} examples in {count} microbatch{'es' * (count > 1)}",
         "training": f"{strategy} on {working} PNode{'s' * (working > 1)}"
         + (f"; {found['why'].partition('; ')[2]}" if recipe.gradient_bits and not found["data_parallel"] else ""),
-        "step": f"{f'{step_s:.2g} s' if step_s < 60 else duration(step_s)} predicted"
+        "step": f"{_step_time(step_s)} predicted"
         + f", {number(found['tokens_per_s'])} tokens/s" * bool(data.size.mean_tokens)
         + (f"; each PNode sends {size(sent)}" if (sent := found["bytes_per_pnode_and_step"]) else ""),
         "time": f"{duration(found['total_s'])} in all"
@@ -138,6 +138,10 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
             for one in pnodes
         ),
     )
+
+
+def _step_time(seconds: float) -> str:
+    return f"{seconds * 1e3:.1f} ms" if seconds < 1 else f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
 
 
 def _parts(sizes: dict[str, int]) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from dcnr.model.memory import mb
 from dcnr.model.types import fewer
-from dcnr.orchestrator.placement.cost import need_of
+from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
 from dcnr.session.recipe import PORTABLE, SEPARATE_WEIGHT_GRADIENTS
@@ -76,7 +76,10 @@ def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candida
 
 
 def memory_saving_hint(problem: Problem) -> str:
-    """A hint on how much memory ``--weight-gradients microbatch`` would save; '' = none."""
+    """A hint on how much memory ``--weight-gradients microbatch`` would save, or with LoRA what shorter examples would; '' = none."""
+    if problem.network.frozen and problem.training:
+        activations = memory_of(problem, tuple(problem.network.vnodes), 1).activations
+        return f" ({mb(activations)} are activations, which shrink with --context and with more --microbatches)"
     if problem.gradient_bits:  # There is no other way for it.
         return ""
     everything = tuple(v for v in problem.network.vnodes if problem.only is None or v in problem.only)
