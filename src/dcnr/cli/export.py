@@ -127,7 +127,9 @@ def export_hf(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Write a model as a folder that `transformers` loads, or a LoRA adapter as one for `peft`. Tokenizer and model card are included.
+    """Write a model for `transformers`, or an adapter for `peft`.
+
+    The folder includes the tokenizer and a model card.
 
     The model must have the graph of one of the supported families. Otherwise the first difference is shown; export writes any model.
     """
