@@ -100,6 +100,7 @@ def test_each_model_reads_a_file_with_its_own_template(net, run, trained, tmp_pa
         net.evaluate("club@7", "pairs")
 
 
+@pytest.mark.trial
 def test_text_is_cut_into_the_rows_of_training_also_if_they_take_all_positions(net, run, tmp_path):
     (path := tmp_path / "sums.txt").write_text(TEXT)
     dataset = net.add_data(path, name="sums", tokenizer="bytes", split=0.2)
@@ -145,6 +146,7 @@ def test_all_pnodes_take_part_and_a_lost_one_changes_nothing(local, net):
     assert (disturbed.loss, disturbed.examples, disturbed.tokens) == (whole.loss, 160, whole.tokens)
 
 
+@pytest.mark.trial
 def test_models_take_turns_on_a_pnode_with_memory_for_one(tmp_path):
     read = read_pretrained(small_qwen3.write(tmp_path / "model", small_qwen3.TEMPLATE), context=48)
     needs = memory(analyse(read.definition), "float32", LIMITS)
