@@ -63,7 +63,7 @@ def evaluate(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Compare language models by loss and exact-match rate on your data. All PNodes compute, one model after another."""
+    """Compare models by loss and exact-match rate on your data. All PNodes compute, one language model after another."""
     from dcnr.cli.show.evaluation import print_results, print_samples
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -249,8 +248,7 @@ class Clients:
         """Resolves a release, session or model name to the newest weights that inference replicas can load; or ``SESSION@STEP``."""
         await self.releases.fresh()
         release = self.releases.named(target)
-        pinned = re.fullmatch(r"(.+)@([1-9][0-9]{0,17})", target)
-        target, wanted = (pinned[1], int(pinned[2])) if pinned else (target, None)
+        target, pinned, wanted = target.partition("@")
         if release is not None:
             owner = self._without_session(await self.releases.network(release), release)
         else:
@@ -269,11 +267,10 @@ class Clients:
         readable = [(step, manifest) for step, manifest in commits if manifest is not None]
         if not readable:
             raise Unavailable(f"session {owner.id} has no readable checkpoint")
-        if wanted is not None and wanted not in dict(readable):
-            kept = ", ".join(str(step) for step, _ in readable)
-            raise NotFound(f"session {owner.id[:12]} has no checkpoint of step {wanted}, only of {kept}")
-        step = readable[-1][0] if wanted is None else wanted
-        manifest = dict(readable)[step]
+        kept = {str(step): (step, manifest) for step, manifest in readable}
+        if pinned and wanted not in kept:
+            raise NotFound(f"session {owner.id[:12]} has no checkpoint of step {wanted!r}, only of {', '.join(kept)}")
+        step, manifest = kept[wanted] if pinned else readable[-1]
         return ModelVersion(
             owner=owner,
             step=step,
