@@ -51,8 +51,11 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
     # The other metrics measure the training of weights that are now frozen.
     metrics = tuple(metric for metric in given.metrics if metric.type == "activation_rms")
     changed = replace(given, nodes=tuple(nodes), edges=tuple(edges), inputs=tuple(inputs), metrics=metrics)
+    adapted = analyse(changed, with_adapters=True)
+    if given.costs and not any(map(adapted.uses, adapters.values())):
+        raise InvalidNetwork([f"LoRA cannot train model {given.name!r}: none of the adapted layers leads to a loss"])
     return replace(
-        analyse(changed, with_adapters=True),
+        adapted,
         id=network.id,
         rewrites=(*network.rewrites, lora.rewrite),
         heads=network.heads,

@@ -164,6 +164,7 @@ class Faults:
             case "full" if not pnode.full:
                 disk = f"the disk of {pnode.name}"
                 self._temporary(fault, partial(setattr, pnode, "full"), f"{disk} is full", f"{disk} has room again")
+                causes = int(self._scenario.recipe.lora is not None)  # An updater cannot store the base model.
             case "stop" | "stop_resume":
                 client = self._clients[fault.first % len(self._clients)]
                 client.control("suspend" if fault.second % 2 else "stop")

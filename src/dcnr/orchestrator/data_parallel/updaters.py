@@ -149,10 +149,8 @@ class UpdaterFailover:
 
 def updater_progress(adoption: Adoption, committed_step: int) -> HostProgress | None:
     """The training progress that a new owner reconstructs from the updaters' answers. ``None`` = a loss is missing or a step not finite."""
+    done = min(version for a in adoption.answers.values() for _, version in a.versions)
     published = {message.step: message for _, message in adoption.reports if isinstance(message, m.Published)}
-    # There are no versions if no trained weight has an influence on the loss.
-    versions = (version for a in adoption.answers.values() for _, version in a.versions)
-    done = min(versions, default=max((committed_step, *published)))
     known = {step: published[step] for step in range(committed_step + 1, done + 1) if step in published}
     if done < committed_step or len(known) < done - committed_step or any(each.not_finite for each in known.values()):
         return None
