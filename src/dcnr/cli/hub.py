@@ -263,11 +263,11 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     from dcnr.model.analysis import analyse
     from dcnr.model.inference_memory import memory as serving_memory
     from dcnr.model.lora import LoRA
+    from dcnr.model.positions import declared_length
     from dcnr.model.rewrite import SERVING, TRAINING, rewritten
     from dcnr.orchestrator.placement.cost import need_of
     from dcnr.orchestrator.placement.refusals import memory_saving_hint
     from dcnr.orchestrator.placement.search import solve, updating_bytes
-    from dcnr.session.fit import declared_length
     from dcnr.session.recipe import Recipe
 
     written = analyse(definition)

@@ -102,9 +102,9 @@ def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[
     from dcnr.client.numbering import with_limit
     from dcnr.client.ports import ReadOptions
     from dcnr.model.metrics import predicts_tokens
+    from dcnr.model.positions import declared_length
     from dcnr.roles.client import TOOLKIT
     from dcnr.session.dataset import Manifest
-    from dcnr.session.fit import declared_length
     from dcnr.session.release import tokenizer_of
 
     source, length = str(options.data), options.context or declared_length(model.written.definition)

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from statistics import median
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
@@ -86,7 +85,8 @@ def thread_gflops(offered: Capabilities) -> float:
 
 def _expect(speeds: Collection[Throughput]) -> None:
     """Derive each contributor's expected time per microbatch from its announced speed, and from what was measured on the others."""
-    gflop = median([each.seconds * each.gflops for each in speeds if each.seconds] or [each.gflops for each in speeds])
+    works = [each.seconds * each.gflops for each in speeds if each.seconds] or [each.gflops for each in speeds]
+    gflop = sorted(works)[len(works) // 2]
     for speed in speeds:
         speed.expected_s = min(max(gflop / speed.gflops, MICROBATCH_SECONDS[0]), MICROBATCH_SECONDS[1])
 
