@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -55,6 +56,13 @@ def test_an_adapter_needs_exactly_the_weights_of_a_complete_release() -> None:
     ):
         assert reason in create(stage, wrong).reason
     assert create(stage, good).size_bytes == good.own_bytes < good.size_bytes
+
+
+def test_versions_that_would_take_an_adapter_for_its_base_refuse_it_and_still_list_the_others() -> None:
+    stage, base = with_base()
+    create(stage, adapter := upload(stage, "adapter", base))
+    assert [json.loads(one.to_bytes())["format"] for one in (base, adapter)] == [1, 2]
+    assert (names(stage), names(stage, newest_format=0)) == (["base", "adapter"], ["base"])
 
 
 def test_a_base_outlives_its_adapters_and_is_where_rollbacks_end() -> None:

@@ -52,8 +52,8 @@ def create(stage: Stage, release: Release) -> Any:
     return stage.ask(m.CreateRelease(description=release.to_bytes()))[-1]
 
 
-def names(stage: Stage, name: str = "") -> list[str]:
-    (found,) = stage.ask(m.ListReleases(name=name))
+def names(stage: Stage, name: str = "", newest_format: int = 2) -> list[str]:
+    (found,) = stage.ask(m.ListReleases(name=name, newest_format=newest_format))
     return [Release.from_bytes(entry.description).name for entry in found.releases]
 
 

@@ -25,7 +25,7 @@ from dcnr.protocol.base import Signed
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
-from dcnr.session.release import Release, ReleaseInfo, release_in, weights_key
+from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
@@ -171,7 +171,9 @@ class Requests:
     async def releases(self) -> tuple[ReleaseInfo, ...]:
         """All releases, the oldest first."""
         try:
-            return tuple(map(info_of, (await self.expect(m.ListReleases(), m.ReleaseList)).releases))
+            return tuple(
+                map(info_of, (await self.expect(m.ListReleases(newest_format=FORMAT), m.ReleaseList)).releases)
+            )
         except Refused:  # An orchestrator of an earlier version has none.
             return ()
 

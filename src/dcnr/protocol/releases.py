@@ -11,6 +11,8 @@ from dcnr.protocol.base import Message
 class ListReleases(Message):
     name: str = ""
     """Selects one release by name, id, id prefix or ``current``; '' = all."""
+    newest_format: int = 0
+    """The newest format of releases that the client reads; 0 = format 1. The list of all releases leaves out newer ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

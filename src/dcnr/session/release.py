@@ -22,14 +22,15 @@ from typing import Any
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import Definition, json_bytes
-from dcnr.model.lora import SUFFIX, LoRA, lora_in
+from dcnr.model.lora import SUFFIX, LoRA, is_lora, lora_in
 from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef, is_sha256
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 
-FORMAT = 1
+FORMAT = 2
+"""The newest format of releases that this version reads; see :attr:`Release.format`."""
 CURRENT = "current"
 """A name for the release that was promoted last."""
 VALIDATION = "validation"
@@ -112,7 +113,7 @@ class Release:
     def to_bytes(self) -> bytes:
         return json_bytes(
             {
-                "format": FORMAT,
+                "format": self.format,
                 **{
                     name: getattr(self, name)
                     for name in ("name", "network", "network_name", "dataset", "chat_template", "licence")
@@ -125,6 +126,11 @@ class Release:
                 "origin": dict(self.origin),
             }
         )
+
+    @property
+    def format(self) -> int:
+        """2 for an adapter, so that version 0.2.0 refuses it: that version ignores unknown rewrites, and would use the base. Otherwise 1."""
+        return 2 if any(map(is_lora, self.rewrites)) else 1
 
     @property
     def id(self) -> str:
@@ -180,8 +186,8 @@ class Release:
         """Parses a release. Raises :class:`ProtocolError` unless :meth:`to_bytes` would write exactly these bytes."""
         try:
             value = json.loads(data)
-            if value.pop("format") != FORMAT:
-                raise ValueError(f"this version reads format {FORMAT}")
+            if value.pop("format") not in range(1, FORMAT + 1):
+                raise ValueError(f"this version reads formats up to {FORMAT}")
             value["weights"] = {
                 VNodeId(vnode): WeightsObject(sha256=Sha256(sha256), size_bytes=int(size))
                 for vnode, (sha256, size) in value["weights"].items()

@@ -185,8 +185,9 @@ class StoredReleases:
         """Answers a client request about releases. Raises :class:`DCNRError` to refuse it."""
         await self.fresh()
         match message:
-            case m.ListReleases(name=""):
-                return m.ReleaseList(releases=tuple(map(self._entry, self._all)))
+            case m.ListReleases(name="", newest_format=newest):
+                readable = (id for id, release in self._all.items() if release.format <= max(newest, 1))
+                return m.ReleaseList(releases=tuple(map(self._entry, readable)))
             case m.ListReleases(name=name):
                 return m.ReleaseList(releases=(self._entry(self.find(name).id),))
             case m.PrepareRelease(name=name, network=""):

@@ -1584,10 +1584,12 @@ class SessionFiles(_message.Message):
     def __init__(self, session: _Optional[str] = ..., record: _Optional[bytes] = ..., definition: _Optional[bytes] = ..., entries: _Optional[_Iterable[bytes]] = ..., commits: _Optional[_Iterable[_Union[CommitInfo, _Mapping]]] = ..., token: _Optional[str] = ..., rows_token: _Optional[str] = ...) -> None: ...
 
 class ListReleases(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "newest_format")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FORMAT_FIELD_NUMBER: _ClassVar[int]
     name: str
-    def __init__(self, name: _Optional[str] = ...) -> None: ...
+    newest_format: int
+    def __init__(self, name: _Optional[str] = ..., newest_format: _Optional[int] = ...) -> None: ...
 
 class ReleaseEntry(_message.Message):
     __slots__ = ("description", "added_unix_s", "promoted", "current", "used_by", "model_name")
