@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import repeat
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
 
@@ -563,6 +563,18 @@ async def test_the_padding_of_rows_does_not_travel() -> None:
         async with DataClient(lambda _: f"127.0.0.1:{proxy.port}", table, limits=SHORT) as client:
             [ref] = await client.rows(PeerId("p"), _ref(4, "tokens"))
     assert np.array_equal(table.get(ref.handle), tokens)
+
+
+async def test_the_padding_of_shards_is_not_uploaded() -> None:
+    tokens = np.full((512, 1024), -100, np.int64)
+    tokens[:, :60] = np.random.default_rng(0).integers(50_000, size=(512, 60))
+    data = tokens.tobytes()
+    # The first connection breaks after a tenth of the shard's size, and the others at once.
+    faults = chain([Fault(up=len(data) // 10)], repeat(Fault(up=0)))
+    async with serving() as service, Proxy(int(service.address.rpartition(":")[2]), faults) as proxy:
+        async with DataClient(f"127.0.0.1:{proxy.port}", limits=SHORT) as client:
+            await client.put_dataset_object(_shard(data), data)
+        assert service.data.objects == {_shard(data): data}
 
 
 async def test_rows_become_tensors_in_the_order_of_the_columns() -> None:

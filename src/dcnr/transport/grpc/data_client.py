@@ -347,8 +347,11 @@ class DataClient:
         if address not in self._legacy_upload:
             path, reply = _data_method("SendObject")
             slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
+            rows = upload.data if upload.key.startswith("datasets/") and isinstance(upload.data, bytes) else b""
+            compression = grpc.Compression.Deflate if transport.is_padded(rows) else None
             async with self._connected(address) as connection:
-                call = connection.channel.stream_stream(path, serialize, reply.FromString)(timeout=left_s + slow_s)
+                method = connection.channel.stream_stream(path, serialize, reply.FromString)
+                call = method(timeout=left_s + slow_s, compression=compression)
                 try:
                     await send(call, upload, self._limits, self._pacer, connection.monitor, connection.window)
                 except grpc.aio.AioRpcError as error:

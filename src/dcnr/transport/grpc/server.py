@@ -27,8 +27,7 @@ from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.protocol.messages import Refusal, Register
-from dcnr.runtime.ports import ClientCalls, ColumnData, DataService, InferenceService, ObjectService
-from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
@@ -438,8 +437,8 @@ def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..
     async def get_rows(request: messages_pb2.RowsRef) -> AsyncIterator[Any]:
         pieces = _new_pieces(limits)
         columns = await data.rows(from_proto(request))
-        if any(map(_is_padded, columns)):
-            yield grpc.Compression.Deflate  # Every gRPC client reads it.
+        if any(column.dtype == "int64" and transport.is_padded(bytes(column.data)) for column in columns):
+            yield grpc.Compression.Deflate
         for column in columns:
             content = memoryview(column.data).cast("B")
             digest = await asyncio.to_thread(lambda held: hashlib.sha256(held).hexdigest(), content)
@@ -524,11 +523,6 @@ async def _read_rest(chunks: AsyncIterator[bytes]) -> None:
     """Read the rest of an upload. If a call ends while grpc.aio's client writes, the client never sees the status."""
     async for _ in chunks:
         pass
-
-
-def _is_padded(column: ColumnData) -> bool:
-    """Whether examples have padding or ignored targets, as chats do. Other data do not shrink enough to be worth compressing."""
-    return column.dtype == "int64" and IGNORED_TARGET.to_bytes(8, "little", signed=True) in bytes(column.data)
 
 
 def _new_pieces(limits: Limits) -> PieceSizer:

@@ -16,6 +16,7 @@ from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
 from dcnr.runtime.machine_name import alias
+from dcnr.session.dataset import IGNORED_TARGET
 from dcnr.transport.grpc import proxy
 
 logger = logging.getLogger(__name__)
@@ -35,6 +36,12 @@ EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]
 def message_bytes(limits: Limits) -> int:
     """Largest message that a server accepts."""
     return max(limits.control_bytes, limits.chunk_bytes) + _SLACK_BYTES
+
+
+def is_padded(rows: bytes) -> bool:
+    """Whether a dataset's rows have padding or ignored targets, as chats do. Those are sent with deflate, which every gRPC peer reads.
+    Other data do not shrink enough to be worth compressing."""
+    return IGNORED_TARGET.to_bytes(8, "little", signed=True) in rows
 
 
 def open_channel(
