@@ -6,7 +6,7 @@ import torch
 
 import dcnr
 from dcnr.compute.data_parallel.whole_model import WholeModel
-from dcnr.compute.state import VNodeState
+from dcnr.compute.state import VNodeState, layout
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
 from dcnr.model.adapters import parts
@@ -115,6 +115,14 @@ def test_the_targets_choose_the_matrices_and_never_the_head():
     assert targets(templates.mlp(4, [8], 2)) == ["up"]
     with pytest.raises(InvalidNetwork, match="cannot adapt gate: model 'gpt' has down, k, o, q, up, v"):
         targets(MODELS["gpt"](), "q", "gate")
+
+
+def test_muon_trains_the_adapters():
+    network = rewritten(analyse(MODELS["gpt"]().definition()), (*TRAINING, dcnr.LoRA().rewrite))
+    for adapter in network.adapters.values():
+        names = layout(network, Recipe(steps=1, optimizer=dcnr.Muon()), adapter)
+        assert any("momentum_buffer" in name for name in names)
+        assert not any("exp_avg" in name for name in names)
 
 
 def test_the_settings_survive_in_a_recipe_and_a_rewrite():

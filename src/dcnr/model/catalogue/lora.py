@@ -92,4 +92,5 @@ ADAPTER = NodeType(
     factors=zero,
     views=True,
     by_position=always,
+    orthogonalised=True,
 )
