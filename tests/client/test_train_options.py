@@ -76,6 +76,12 @@ def test_lora_needs_no_other_option(examples) -> None:
     assert recipe.steps / recipe.eval_every <= 5
 
 
+@pytest.mark.parametrize("lora", [None, LoRA()])
+def test_a_default_batch_has_no_more_examples_than_the_data(lora) -> None:
+    options = [TrainOptions("model", "data", steps=1, lora=lora, microbatches=count) for count in (None, 2, 3, 5)]
+    assert [one.recipe(chats(5)).batch_size for one in options] == [5, 4, 3, 5]
+
+
 def test_only_short_examples_share_a_microbatch() -> None:
     options = TrainOptions("model", "data", steps=1, batch_size=64)
     assert [options.recipe(chats(100, mean)).rows for mean in (5, 40, 90, 500)] == [16, 4, 2, 1]

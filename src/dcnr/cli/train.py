@@ -31,7 +31,7 @@ from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
-from dcnr.model.lora import lora_in
+from dcnr.model.lora import LoRA, lora_in
 from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
 from dcnr.session.recipe import SCHEDULES, Schedule
 
@@ -196,8 +196,7 @@ def train(
     check_name(options["name"])
     # Only the network knows whether a release is an adapter, which implies --lora.
     undecided = options["lora"] is None and steps is None and "epochs" not in options
-    if not undecided:
-        refuse_idle(TrainOptions(model, data, **options))
+    refuse_idle(TrainOptions(model, data, **(options | {"lora": LoRA()} if undecided else options)))
     written = read_model(model)
     if undecided and not isinstance(written, str):
         raise UsageError(NO_LENGTH)

@@ -49,11 +49,11 @@ class DataSize:
 def batches(batch_size: int | None, microbatches: int | None, data: DataSize | None, *, lora: bool) -> tuple[int, int]:
     """Returns the batch size and the number of microbatches, of which the one that was not given fits the other."""
     if batch_size is None:
-        batch_size = _USUAL.batch_size
-        if lora and data is not None:
-            batch_size = max(min(_by_examples(_LORA_BATCHES, data), data.train), 1)
-        if type(microbatches) is int and microbatches > 0:
-            batch_size += -batch_size % microbatches
+        unit = microbatches if type(microbatches) is int and microbatches > 0 else 1
+        batch_size = _by_examples(_LORA_BATCHES, data) if lora and data is not None else _USUAL.batch_size
+        batch_size += -batch_size % unit
+        if data is not None and (lora or data.chat):
+            batch_size = min(batch_size, max(data.train // unit, 1) * unit)
     if microbatches is not None or type(batch_size) is not int or batch_size < 1:
         return batch_size, 1 if microbatches is None else microbatches  # The recipe refuses what is wrong.
     usual = _largest_divisor(batch_size, _USUAL.microbatches)

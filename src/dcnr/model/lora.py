@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
@@ -44,7 +43,7 @@ class LoRA:
                 f"lora_rank must be an integer from 1 to {RANK_MOST}, found {rank!r:.40}", argument="lora_rank"
             )
         alpha = 2 * rank if alpha is None else alpha
-        if type(alpha) not in (int, float) or not 0 < alpha <= ALPHA_MOST or math.isnan(alpha):
+        if type(alpha) not in (int, float) or not 0 < alpha <= ALPHA_MOST:
             raise UsageError(
                 f"lora_alpha must be above 0 and at most {ALPHA_MOST:,.0f}, found {alpha!r:.40}", argument="lora_alpha"
             )

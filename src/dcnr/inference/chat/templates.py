@@ -62,9 +62,8 @@ class ChatTemplates:
             try:
                 process = self._process = self._process or await self._start()
                 assert process.stdin is not None
-                process.stdin.write(
-                    lines
-                )  # Without draining, because the child stops reading while its replies are not read.
+                # Without draining, because the child stops reading while its replies are not read.
+                process.stdin.write(lines)
                 replies = []
                 for _ in inputs:
                     async with asyncio.timeout(self._limits.request_timeout_s):
