@@ -16,6 +16,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli import export
 from dcnr.cli.main import app
+from dcnr.huggingface.exporting import write_card
+from dcnr.huggingface.model_card import Provenance, model_card
 
 
 class Weights:
@@ -111,6 +113,26 @@ def test_a_folder_is_replaced_as_a_whole(tmp_path: Path) -> None:
         "model.safetensors": "new",
     }
     assert [path.name for path in tmp_path.iterdir()] == ["model"]
+
+
+@pytest.mark.parametrize(
+    ("readme", "kept"),
+    [("# Our club", True), ("---\nlicense: mit\n---\n", False), (model_card(Provenance(), "", library="peft"), False)],
+    ids=["own", "of version 0.2", "exported"],
+)
+def test_only_an_exported_readme_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, readme: str, kept: bool
+) -> None:
+    def save(_weights: object, folder: Path, *_: object, merge: bool) -> str:
+        write_card(folder, Provenance(name="new"), "", library="peft")
+        return "float32"
+
+    monkeypatch.setattr(export, "open_client", lambda network: MagicMock(**{"__exit__.return_value": False}))
+    monkeypatch.setattr("dcnr.roles.pretrained.save_pretrained", save)
+    (tmp_path / "README.md").write_text(readme)
+    result = CliRunner().invoke(app, ["model", "export-hf", "small", str(tmp_path), "--force"])
+    assert result.exit_code == 0, result.output
+    assert ((tmp_path / "README.md").read_text() == readme, "is kept" in result.stderr) == (kept, kept)
 
 
 @pytest.mark.parametrize(("step", "named"), [(7, "small, step 7"), (0, "small")])

@@ -15,7 +15,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import command, print_result, size
+from dcnr.cli.show.output import command, print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
@@ -133,6 +133,8 @@ def export_hf(
 
     The model must have the graph of one of the supported families. Otherwise the first difference is shown; export writes any model.
     """
+    from dcnr.huggingface.model_card import has_own_readme
+    from dcnr.huggingface.small_files import README
     from dcnr.roles.pretrained import save_pretrained
 
     if folder.exists() and not folder.is_dir():
@@ -142,6 +144,9 @@ def export_hf(
     with open_client(network) as net, progress_bar() as progress, _naming(folder), whole_folder(folder) as fresh:
         weights = net.weights(name)
         dtype = save_pretrained(weights, fresh, progress, merge=merge)
+        if folder.is_dir() and has_own_readme(folder):
+            (fresh / README).unlink()
+            warn(f"{folder} has a README of its own, which is kept in place of the model card")
         files = {path.name: path.stat().st_size for path in sorted(fresh.iterdir())}
     base = "" if merge or weights.base is None else weights.base.name
     print_result(

@@ -17,7 +17,7 @@ from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.decoder import DecoderSpec, build
 from dcnr.huggingface.families import FAMILIES, HEAD, Family, TensorMap, tensors
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.model_card import Provenance, model_card
+from dcnr.huggingface.model_card import Provenance, has_own_readme, model_card
 from dcnr.huggingface.recognition import described, matched
 from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
 from dcnr.huggingface.tokenizer_files import exported, keeps_tokens
@@ -110,8 +110,8 @@ def write_tokenizer(
 
 
 def write_card(folder: Path, provenance: Provenance, licence: str, *, library: str) -> None:
-    """Write the model card, unless the folder has a README, which may be the user's own."""
-    if not file_in(folder, README).exists():
+    """Write the model card, unless the folder has the user's own README."""
+    if not has_own_readme(folder):
         (folder / README).write_text(model_card(provenance, licence, library=library), encoding="utf-8")
 
 

@@ -6,10 +6,12 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import yaml
 
+from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
 from dcnr.session.release import Release
 
@@ -18,6 +20,7 @@ _HUB_LICENCE = re.compile(
     r"|bsd(-[23]-clause(-clear)?)?|cc(-by(-nc)?(-sa|-nd)?-\d\.\d)?|((bigcode|bigscience|creativeml)-)?openrail(-m|\+\+)?|bigscience-bloom-rail-1\.0"
 )
 """Matches the usual values that the Hub accepts for ``license``. It rejects a card with an unknown one, which needs ``license_name``."""
+_SIGNATURE = "exported from DCNR."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,11 +66,20 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     front["tags"] = ["dcnr", *["lora"] * (lora is not None)]
     kind = "A LoRA adapter for `peft`" if library == "peft" else "A model for `transformers`"
     lines = ["---", yaml.safe_dump(front, sort_keys=False).rstrip(), "---", ""]
-    lines += [f"# {_code(provenance.name or 'model')}", "", f"{kind}, exported from DCNR.", ""]
+    lines += [f"# {_code(provenance.name or 'model')}", "", f"{kind}, {_SIGNATURE}", ""]
     lines += [f"- **{label}:** {text}" for label, text in facts.items()]
     if recipe := _recipe(origin.get("recipe")):
         lines += ["", "## Training recipe", "", *(f"    {line}" for line in recipe.splitlines())]
     return "\n".join(lines) + "\n"
+
+
+def has_own_readme(folder: Path) -> bool:
+    """Whether a folder has a README that no export has written, and that none may replace. Version 0.2.0 only wrote the license."""
+    readme = file_in(folder, README)
+    if not readme.is_file():
+        return False
+    text = readme.read_text(encoding="utf-8", errors="replace")
+    return _SIGNATURE not in text and not re.fullmatch("---\nlicense: .*\n---\n", text)
 
 
 def _licence_fields(licence: str) -> dict[str, str]:
