@@ -105,6 +105,7 @@ def test_a_batch_job_gets_every_pnode_with_room_and_frees_them_at_its_end() -> N
     bench.join("small", memory_bytes=1 << 20)
     bench.follow(replicas=100)
     assert len(bench.serving()) == 4, "the others would only share the uplink"
+    assert {order.threads for asked in bench.asked.values() for order in asked.values()} == {1}, "as they offer"
     for peer in peers:
         bench.report(peer)
     bench.wait(2 * LIMITS.serving_ttl_s)

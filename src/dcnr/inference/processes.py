@@ -186,6 +186,7 @@ class ServingProcesses:
                 "parts": [part.vnodes for part in model.parts],
                 "part": effect.part,
                 "positions": model.positions,
+                "threads": model.threads,
             }
             child.send(frames.STATE, 0, json.dumps(settings).encode())
             child.pending = ("load",)

@@ -233,6 +233,8 @@ class ServeModel(Message):
     """KV cache capacity of each stage in tokens; 0 = as many as fit in memory."""
     context: int = 0
     """Longest sequence to serve, as far as memory allows; 0 = the model's declared input length, which is all that older PNodes serve."""
+    threads: int = 0
+    """Most threads for the replica; 0 = as the PNode chooses, which may be all cores of its machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -56,7 +56,10 @@ def _serve(pipes: Pipes) -> None:
     settings = json.loads(pipes.inbox.get()[2])
     node_packages.install()
     written = analyse(from_canonical_json(settings["definition"].encode()))
-    environment.prepare(threads_for(written, int(sys.argv[1])), forked=True)
+    most = int(sys.argv[1])
+    while most > settings.get("threads", 0) > 0:
+        most //= 2  # Powers of two keep the number of serving classes small.
+    environment.prepare(threads_for(written, most), forked=True)
     from dcnr.inference.loop import EngineLoop, run_later_stage
     from dcnr.inference.model_runner import load
 

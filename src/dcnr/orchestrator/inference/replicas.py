@@ -405,6 +405,8 @@ class ReplicaSet:
                 parts=replica.parts,
                 positions=len(replica.parts) * kv_capacity(replica.context),
                 context=replica.context if replica.parts else weights.need.memory.longest,
+                # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
+                threads=effects.nodes[host].capabilities.threads if self.batch_replicas else 0,
             )
             effects.send(host, message)
 

@@ -636,7 +636,7 @@ class ModelPart(_message.Message):
     def __init__(self, host: _Optional[_Union[Neighbour, _Mapping]] = ..., vnodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServeModel(_message.Message):
-    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context")
+    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DEFINITION_FIELD_NUMBER: _ClassVar[int]
@@ -650,6 +650,7 @@ class ServeModel(_message.Message):
     PARTS_FIELD_NUMBER: _ClassVar[int]
     POSITIONS_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    THREADS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     definition: bytes
@@ -663,7 +664,8 @@ class ServeModel(_message.Message):
     parts: _containers.RepeatedCompositeFieldContainer[ModelPart]
     positions: int
     context: int
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ...) -> None: ...
+    threads: int
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
