@@ -38,8 +38,8 @@ async def generate_samples(
         question = decoded(tokenizer, prompt).removesuffix(after)
         return EvalSample(
             question=(question.rpartition(before)[2] if before.strip() else question).strip(),
-            expected=decoded(tokenizer, expected).strip(),
-            answer=decoded(tokenizer, [token for token in tokens if token not in stop]).strip(),
+            expected=decoded(tokenizer, expected),
+            answer=decoded(tokenizer, [token for token in tokens if token not in stop]),
             complete=any(token in stop for token in tokens),
         )
 
