@@ -43,8 +43,8 @@ def test_an_unknown_keyword_names_the_method() -> None:
         asyncio.run(AsyncClient.train(None, "model", "data", lr=0.1))
 
 
-def chats(examples, mean_tokens=200.0):
-    return DataSize(train=examples, validation=3, mean_tokens=mean_tokens, chat=True)
+def chats(examples, mean_tokens=200.0, longest=1000):
+    return DataSize(train=examples, validation=3, mean_tokens=mean_tokens, chat=True, longest=longest)
 
 
 @pytest.mark.parametrize(
@@ -85,6 +85,7 @@ def test_a_default_batch_has_no_more_examples_than_the_data(lora) -> None:
 def test_only_short_examples_share_a_microbatch() -> None:
     options = TrainOptions("model", "data", steps=1, batch_size=64)
     assert [options.recipe(chats(100, mean)).rows for mean in (5, 40, 90, 500)] == [16, 4, 2, 1]
+    assert [options.recipe(chats(100, 130, longest)).rows for longest in (140, 200)] == [4, 1], "or of even length"
 
 
 def test_what_the_user_chose_beats_the_defaults_of_lora() -> None:

@@ -22,6 +22,8 @@ _STEPS_LEAST, _EPOCHS_MOST = 60, 10
 """Few examples get more epochs, until they give so many steps."""
 _MICROBATCH_TOKENS = 192
 """Short examples share a microbatch up to this many tokens, because a matrix multiplication with few rows is slow."""
+_EVEN_MICROBATCH_TOKENS, _EVEN = 576, 0.85
+"""The same where grouping adds hardly any padding, because the mean length is at least this share of the longest."""
 _EVALUATIONS, _EVALUATED_EXAMPLES = 5, 64
 
 
@@ -33,6 +35,8 @@ class DataSize:
     validation: int
     mean_tokens: float
     chat: bool
+    longest: int = 0
+    """Length of the longest chat example; 0 = all examples have the same length."""
 
     @staticmethod
     def of(manifest: Manifest, context: int) -> DataSize:
@@ -43,6 +47,7 @@ class DataSize:
             validation=manifest.rows("validation", context),
             mean_tokens=context if chat is None else chat.tokens / max(train, 1),
             chat=chat is not None,
+            longest=manifest.chat_length,
         )
 
 
@@ -60,7 +65,8 @@ def batches(batch_size: int | None, microbatches: int | None, data: DataSize | N
     if data is None or not data.mean_tokens or not (lora or data.chat):
         return batch_size, usual
     # A microbatch has one thread and is padded to its longest example, so it has as few examples as are efficient.
-    rows = min(int(_MICROBATCH_TOKENS / data.mean_tokens), batch_size // _USUAL.microbatches)
+    tokens = _EVEN_MICROBATCH_TOKENS if data.mean_tokens >= _EVEN * data.longest else _MICROBATCH_TOKENS
+    rows = min(int(tokens / data.mean_tokens), batch_size // _USUAL.microbatches)
     return batch_size, batch_size // _largest_divisor(batch_size, rows)
 
 

@@ -56,7 +56,9 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
     where = hub.located(MODEL, "")
     folder = where if isinstance(where, Path) else hub.download(hub.find(*where), None)
     for lengths in WORDS:
-        speeds: dict[str, list[float]] = {"network": [], "baseline": []}
+        # The default leaves microbatches for further machines. Equal lengths can also be grouped into one microbatch per thread.
+        variants = {"": None} | ({} if WORDS[lengths][1] else {"_grouped": THREADS})
+        speeds: dict[str, list[float]] = {name: [] for name in ("baseline", *variants)}
         with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as home, ExitStack() as children:
             plain = children.enter_context(child(__name__, [folder], THREADS))
             local = children.enter_context(LocalNetwork(Path(home), 1, THREADS))
@@ -69,12 +71,16 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
                 shuffled = [chats[dataset_row(position, len(chats), 0)] for position in range(len(chats))]
                 tokens, seconds, peaks["baseline"] = ask([plain], 1, batch=BATCH, chats=shuffled)[0]
                 speeds["baseline"].append(tokens / seconds)
-                seconds, peak = _train(net, local, chats)
-                speeds["network"].append(tokens / seconds)
-                peaks["network"] = max(peaks["network"], peak)
+                for variant, microbatches in variants.items():
+                    seconds, peak = _train(net, local, chats, microbatches)
+                    speeds[variant].append(tokens / seconds)
+                    peaks["network"] = max(peaks["network"], peak)
         against = f"peft in one process of {THREADS} threads, the same batches of {BATCH} examples of {lengths} lengths"
-        ratio = median(ours / theirs for ours, theirs in zip(*speeds.values(), strict=True))
-        yield figure("finetune", f"lora_{lengths}_of_peft", ratio, "ratio", against, speeds, at_least=GOALS[lengths])
+        for variant in variants:
+            samples = {"network": speeds[variant], "baseline": speeds["baseline"]}
+            ratio = median(ours / theirs for ours, theirs in zip(*samples.values(), strict=True))
+            name = f"lora_{lengths}{variant}_of_peft"
+            yield figure("finetune", name, ratio, "ratio", against, samples, at_least=GOALS[lengths])
         memory = peaks["network"] / peaks["baseline"]
         yield figure("finetune", f"lora_{lengths}_memory_of_peft", memory, "ratio", against, peaks, at_most=1.0)
 
@@ -88,10 +94,12 @@ def _chats(words: int, sigma: float, seed: int) -> list[Chat]:
     ]
 
 
-def _train(net: Client, local: LocalNetwork, chats: list[Chat]) -> tuple[float, int]:
+def _train(net: Client, local: LocalNetwork, chats: list[Chat], microbatches: int | None) -> tuple[float, int]:
     """Returns the seconds of all steps but the first, and the sum of the peak memory of the orchestrator, the PNode and their children."""
     dataset = net.add_data([{"messages": chat} for chat in chats], like="base", split=0.0)
-    run = net.train("base", dataset, lora=LoRA(), steps=STEPS, batch_size=BATCH, told=lambda _: None)
+    run = net.train(
+        "base", dataset, lora=LoRA(), steps=STEPS, batch_size=BATCH, microbatches=microbatches, told=lambda _: None
+    )
     times, peak = [], 0
     for event in run:
         if isinstance(event, StepDone):
