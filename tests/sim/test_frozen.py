@@ -12,6 +12,8 @@ from dcnr.devtools.sim import Only, Patch, run_lost_store, run_seed
 from dcnr.devtools.sim.compute import trained
 from dcnr.devtools.sim.scenario import with_lora
 from dcnr.devtools.sim.store import DataService, Store
+from dcnr.devtools.sim.weight_cache import WeightCaches
+from dcnr.machine import WeightsReserved
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.data_parallel import strategy
@@ -81,6 +83,26 @@ def test_a_damaged_base_suspends_the_session_and_invalidates_no_checkpoint(
     assert suspended["reason"].startswith("the base model cannot be read")
     assert suspended["step"] == 3
     assert not seen.of("checkpoint_damaged")
+
+
+def test_a_session_waits_and_says_why_while_all_disks_are_too_small_for_the_base(
+    seen: Seen, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reserve = WeightCaches.reserve
+
+    def small(caches: WeightCaches, process: Any, effect: Any) -> None:
+        if seen.of("waiting"):
+            reserve(caches, process, effect)
+        else:
+            caches._world.checker.causes += 1  # It may cost a rollback.
+            caches._deliver(process, WeightsReserved(id=effect.id, objects=(), problem="no room" * bool(effect.wanted)))
+        assert len(seen.of("placed")) < 8
+
+    monkeypatch.setattr(WeightCaches, "reserve", small)
+    outcome = run_seed(SEED, change=lambda _: LORA)
+    assert outcome.ok, outcome.violation
+    assert outcome.stats["ended"] == "finished"
+    assert "no room" in seen.of("waiting")[0]["reason"]
 
 
 def test_an_evaluation_goes_elsewhere_if_the_updater_has_no_room_for_a_second_copy_of_the_base(

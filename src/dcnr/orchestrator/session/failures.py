@@ -139,6 +139,8 @@ class Failures:
         session = self._session
         base, peer_snapshots, commits = session.state.base, session.peer_snapshots, session.commits
         if vnode in commits.frozen():
+            # Its disk may be too small for the base model.
+            self._placing.avoid(session.state.placement[vnode].peer, reason)
             self._recover_after(self._check_frozen(vnode))
             return
         if base.manifest is None and session.record.init is not None:

@@ -354,6 +354,11 @@ class Placing:
         effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
 
+    def avoid(self, peer: PeerId, reason: str) -> None:
+        """Leave out of the next placements a host that cannot load its states, like a PNode that has refused its ticket."""
+        self._refused[peer] = 0, reason
+        self._session.effects.flows.start(self._retry(peer, 0, 0, for_memory=False))
+
     async def _retry(self, peer: PeerId, room_bytes: int, needed_bytes: int, *, for_memory: bool) -> None:
         """Use a PNode again that refused a ticket of ``needed_bytes`` when it had ``room_bytes`` free. ``for_memory``: do so as soon as
         its heartbeats show that enough memory has become free, or after a backoff if they show some more. Otherwise it takes about

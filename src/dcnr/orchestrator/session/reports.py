@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from dcnr.ids import PeerId
 from dcnr.orchestrator.session.failures import Failures
+from dcnr.orchestrator.session.phase import Phase
 from dcnr.orchestrator.session.session import Session
 from dcnr.protocol import messages as m
+
+_BEGINNING = (Phase.STARTING, Phase.RECOVERING)
 
 
 class Reports:
@@ -19,6 +24,9 @@ class Reports:
         session = self._session
         if session.takeover is not None:
             session.takeover.report(peer, message)
+        elif isinstance(message, m.TaskFailed) and session.ticketed and session.phase in _BEGINNING:
+            # A host reports its failure only once, and may do so before the others have accepted their tickets.
+            session.effects.after(session.effects.limits.heartbeat_interval_s, partial(self._again, peer, message))
         elif session.strategy.intercepts(peer, message):
             pass
         elif isinstance(message, m.TaskFailed):
@@ -28,6 +36,10 @@ class Reports:
             if not isinstance(message, m.Done) or message.squares:  # Other ``Done`` reports complete no step.
                 self.finish_steps()
             session.advance()
+
+    def _again(self, peer: PeerId, message: m.TaskFailed) -> None:
+        if message.instance == self._session.state.instance and peer in self._session.participants():
+            self.handle(peer, message)
 
     def record(self, peer: PeerId, message: m.Message) -> None:
         """Record a host's report without starting new work."""
