@@ -12,7 +12,8 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.dataservice.snapshot_store import SnapshotStore
 from dcnr.errors import CorruptObject, NotFound, Refused
-from dcnr.ids import Sha256
+from dcnr.ids import SessionId, Sha256
+from dcnr.session.log import object_key
 from dcnr.session.pieces import cut, piece_token
 from dcnr.system.home import HomeFolder
 from dcnr.system.weight_files import WeightFiles
@@ -84,4 +85,7 @@ async def test_a_pnode_serves_a_piece_only_against_the_token_of_its_object(tmp_p
             await store.get_object(other, piece_token(store.secret, A))
     with pytest.raises(NotFound):
         await store.get_object(cut(A, 2000, 600)[1].key, piece_token(store.secret, A))
+    store.admit(SessionId("other"), "its token")
+    with pytest.raises(NotFound):  # The object may be a served checkpoint of any session.
+        await store.get_object(object_key(SessionId("other"), A), "its token")
     home.close()

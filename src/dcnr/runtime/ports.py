@@ -153,6 +153,9 @@ class Home(Protocol):
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
         """Read a snapshot; ``None`` if it is missing or its hash is wrong (then it is deleted)."""
 
+    def cached(self, sha256: Sha256) -> bytes | None:
+        """Read an object of the weight cache, like :meth:`snapshot`. It may be of any session, so no peer's token allows this."""
+
     def open_snapshot(self, session: SessionId, sha256: Sha256) -> OpenFile | None:
         """Open a snapshot to send it; ``None`` if it is missing. The receiver checks its hash."""
 

@@ -153,7 +153,7 @@ class Transfers:
         return await self._remote.get_object(effect.peer, effect.session, effect.sha256, effect.token, effect.address)
 
     def _read_local(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        data = self._home.snapshot(session, sha256)
+        data = self._home.snapshot(session, sha256) or self._home.cached(sha256)
         return self._home.peer_snapshot(session, sha256) if data is None else data
 
     def _keep(self, effect: Keep) -> tuple[Sha256, int]:

@@ -157,7 +157,10 @@ class HomeFolder:
         _write(_object(self._folder(session), sha256), data)
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        return self._read(self._folder(session), sha256) or self._read(self.path / "serving", sha256)
+        return self._read(self._folder(session), sha256)
+
+    def cached(self, sha256: Sha256) -> bytes | None:
+        return self._read(self.path / "serving", sha256)
 
     def open_snapshot(self, session: SessionId, sha256: Sha256) -> SnapshotFile | None:
         for folder in (self._folder(session), self.path / "serving"):
