@@ -221,7 +221,9 @@ def test_announced_speeds_count_until_one_is_measured_and_when_a_measurement_has
     assert shares_of(3, paces) == [1, 1, 1]
 
 
-@pytest.mark.parametrize(("seconds", "upload_s", "sums"), [(10.0, 1.0, 4), (10.0, 40.0, 1), (0.1, 0.0, 1)])
+@pytest.mark.parametrize(
+    ("seconds", "upload_s", "sums"), [(10.0, 1.0, 4), (10.0, 40.0, 1), (0.1, 0.0, 1), (10.0, float("inf"), 1)]
+)
 def test_a_share_is_split_into_sums_if_that_costs_little(seconds: float, upload_s: float, sums: int) -> None:
     work, paces = MicrobatchAssignment(1, 32, 1), {A: Throughput(threads=2, seconds=seconds, upload_s=upload_s)}
     work.join(A)

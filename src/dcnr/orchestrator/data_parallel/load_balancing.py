@@ -182,7 +182,8 @@ def _give(
 def _room(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput, step_s: float) -> int:
     """Returns how many more microbatches the open sum of a split share takes. A full one is closed as soon as it is computed."""
     sum_s = max(step_s / SPLIT_SUMS, SPLIT_SUM_S, SPLIT_SUM_UPLOADS * speed.upload_s)
-    most, workload = speed.threads * math.ceil(sum_s / speed.microbatch_s), assignment.workloads[peer]
+    rounds = min(sum_s / speed.microbatch_s, assignment.count)  # A reported uplink can make the time infinite.
+    most, workload = speed.threads * math.ceil(rounds), assignment.workloads[peer]
     if workload.idle and len(workload.open.given) >= most:
         assignment.close(peer)
     return most - len(workload.open.given)

@@ -130,9 +130,8 @@ class UpdaterFailover:
         session, effects, limits = self._session, self._session.effects, self._session.effects.limits
         peer, step = awaited
         size_bytes = sum(session.network.vnodes[vnode].parameter_bytes for vnode in session.commits.owned)
-        if (
-            step == session.state.base.step
-        ):  # One that is slow to get a frozen base model goes on with that as a contributor.
+        # One that is slow to get a frozen base model goes on with that as a contributor.
+        if step == session.state.base.step:
             size_bytes = session.peer_snapshots.size_bytes
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
         patience_s += size_bytes / limits.updater_least_bytes_per_s
