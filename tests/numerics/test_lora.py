@@ -1,11 +1,14 @@
 """LoRA adapters and trimmed padding in the oracle, against plain torch."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 import torch
 
 import dcnr
 from dcnr.compute.data_parallel.whole_model import WholeModel
+from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState, layout
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
@@ -101,6 +104,30 @@ def test_placement_and_further_padding_change_no_bit():
     ):
         assert other[0] == loss
         torch.testing.assert_close(other[1], gradients, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("length", [1, 12])
+@pytest.mark.parametrize("direction", ["forward", "backward"])
+def test_a_tensor_of_a_wrong_length_is_a_wrong_result_of_its_sender_and_no_error_of_its_recipient(
+    direction, length, monkeypatch
+):
+    network = rewritten(analyse(MODELS["tied llama"]().definition()), (*TRAINING, dcnr.LoRA().rewrite, "trim_padding"))
+    # The cut is within a block, so that two edges cross it.
+    first = network.order[: network.order.index(next(iter(network.adapters))) + 1]
+    apart, run = {vnode: str(vnode in first) for vnode in network.vnodes}, getattr(SegmentProgram, direction)
+
+    def resized(tensors):
+        return (tensors[0].new_ones(len(tensors[0]), length, *tensors[0].shape[2:]), *tensors[1:]) if tensors else ()
+
+    def lying(*given, **named):
+        found = run(*given, **named)
+        if direction == "backward":
+            return resized(found)
+        return replace(found, outputs=resized(found.outputs)) if len(found.outputs) > 1 else found
+
+    monkeypatch.setattr(SegmentProgram, direction, lying)
+    _, gradients = loss_and_gradients(network, random_weights(network), chat_rows([9, 4]), apart)
+    assert any(tensor.isnan().any() for own in gradients.values() for tensor in own.values())
 
 
 def test_the_targets_choose_the_matrices_and_never_the_head():

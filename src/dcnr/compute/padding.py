@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from torch import Tensor
 
 from dcnr.session.dataset import IGNORED_TARGET
@@ -12,6 +14,14 @@ def trimmed(tokens: Tensor) -> Tensor:
     used = (tokens != IGNORED_TARGET).any(dim=0).nonzero()
     kept = tokens[:, : int(used[-1]) + 1 if len(used) else 1]
     return kept.masked_fill(kept == IGNORED_TARGET, 0).contiguous()
+
+
+def of_length(tensor: Tensor, like: Tensor) -> Tensor:
+    """Returns a received tensor [rows, T, ..] if its sequence is as long as that of ``like``, and otherwise NaN of that length. A wrong
+    length is then a wrong result of the sender, which audits find, instead of an error of the PNode that has received it."""
+    if tensor.shape[1:2] == like.shape[1:2] or not tensor.is_floating_point():
+        return tensor
+    return tensor.new_full((len(tensor), *like.shape[1:2], *tensor.shape[2:]), math.nan)
 
 
 def trained_positions(x: Tensor, target: Tensor) -> tuple[Tensor, Tensor]:

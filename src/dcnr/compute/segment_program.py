@@ -19,7 +19,7 @@ from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.library import LIBRARY, TorchLibrary
 from dcnr.compute.lora import AdaptedFunctional
-from dcnr.compute.padding import trained_positions, trimmed
+from dcnr.compute.padding import of_length, trained_positions, trimmed
 from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
@@ -127,6 +127,13 @@ class SegmentProgram:
             network.vnodes[edge.source].outputs[edge.source_slot].dtype
             for edge in (network.definition.edges[index] for index in segment.in_edges)
         )
+        arriving = (network.definition.edges[index] for index in segment.in_edges)
+        shapes = (network.vnodes[edge.source].outputs[edge.source_slot].shape for edge in arriving)
+        self._sequences = (
+            *(place for place, shape in enumerate(shapes) if shape[:1] == network.definition.inputs[0].shape),
+            *range(first_input, self._first_target),
+        )
+        """Positions of the inputs that are sequences, which in a trimmed microbatch must all have the same length. Tokens come last."""
         trained = frozenset(segment.gradient_vnodes)
         calls = []
         for vnode in segment.vnodes:
@@ -212,6 +219,8 @@ class SegmentProgram:
         if self._trims:
             columns = slice(len(segment.in_edges), self._first_target)
             taken[columns] = map(trimmed, taken[columns])
+            for position in self._sequences:
+                taken[position] = of_length(taken[position], taken[self._sequences[-1]])
         edge_leaves: dict[int, Tensor] = {}
         if grad:
             for position, edge_index in enumerate(segment.in_edges):
@@ -328,7 +337,7 @@ class SegmentProgram:
         for root, seed in zip(saved.roots, (*grads, *saved.seeds), strict=True):
             if root.requires_grad:
                 roots.append(root)
-                seeds.append(seed)
+                seeds.append(of_length(seed, root) if self._trims else seed)
         # Autograd adds gradients in place to an existing sum. This sums over microbatches in their order without a second
         # copy of all gradients. A leaf is one use of one parameter, so nothing else changes its sum.
         for leaf, tensor, _ in saved.leaves:
