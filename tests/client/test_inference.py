@@ -13,6 +13,7 @@ import pytest
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
+from dcnr.client.replicas import analysed, expected_context
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
@@ -323,6 +324,15 @@ async def test_the_reason_is_told_when_nobody_can_answer() -> None:
         assert len(tokens(await question)) == 8
         assert await answers.fits(40)
         assert not await answers.fits(41)
+
+
+async def test_a_client_need_not_know_the_node_types_of_a_model() -> None:
+    network = Network(reason="1 PNode: paused")
+    network.replicas = replace(network.replicas, definition=MODEL.replace(b'"gelu"', b'"package.gelu"'))
+    async with network.client() as client, client.answers("it") as answers:
+        model = await answers.model()
+    assert "package.gelu" in {node.type for node in model.definition.nodes}
+    assert model.context == expected_context(analysed(model.definition), "fp16", (), QUICK) == 40
 
 
 async def test_max_tokens_is_reduced_to_the_longest_context_and_goes_to_a_replica_that_has_it() -> None:

@@ -12,7 +12,7 @@ from typing import Protocol
 from dcnr.client.orchestrators import Reply
 from dcnr.client.ports import DataCalls
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, Unavailable
+from dcnr.errors import DCNRError, InvalidNetwork, Unavailable
 from dcnr.ids import NetworkId, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, from_canonical_json
@@ -58,8 +58,18 @@ class Model:
     step: int
 
 
-def expected_context(network: Network, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
+def analysed(definition: Definition) -> Network | Definition:
+    """Analyzes a served model, unless this client lacks one of its node types: only PNodes and orchestrators need them."""
+    try:
+        return analyse(definition)
+    except InvalidNetwork:
+        return definition
+
+
+def expected_context(network: Network | Definition, precision: str, nodes: Sequence[m.NodeInfo], limits: Limits) -> int:
     """The context length with which the trusted PNode with most free memory would serve a model; if none can, the least of a replica."""
+    if isinstance(network, Definition):
+        return declared_length(network)
     if why_no_kv_cache(network):
         return declared_length(network.definition)
     needs = memory(network, precision, limits)
@@ -197,7 +207,10 @@ class ReplicaTracker:
         self.ready = tuple(replica for replica in replicas if replica.state == "ready")
         self.loading = tuple(replica for replica in replicas if replica.state == "loading")
         if self._model is not None:
-            self._model = replace(self._model, context=self.context or max_context(analyse(self._model.definition)))
+            if not (context := self.context):
+                network = analysed(self._model.definition)
+                context = max_context(network) if isinstance(network, Network) else update.context
+            self._model = replace(self._model, context=context)
         self.reason = update.reason
         self.distrusted = frozenset(update.distrusted)
         self.moved_at = asyncio.get_running_loop().time()

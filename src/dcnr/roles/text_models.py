@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.replicas import Model, expected_context
+from dcnr.client.replicas import Model, analysed, expected_context
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
@@ -21,7 +21,7 @@ from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
-from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
@@ -142,7 +142,7 @@ class TextModels:
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
-        self._networks: dict[NetworkId, Network] = {}
+        self._networks: dict[NetworkId, Network | Definition] = {}
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
 
@@ -176,7 +176,7 @@ class TextModels:
         if name in self._answers and (context := self._answers[name].replicas.context):
             return context
         if network not in self._networks:
-            self._networks[network] = await asyncio.to_thread(analyse, (await self._client.network(network))[1])
+            self._networks[network] = await asyncio.to_thread(analysed, (await self._client.network(network))[1])
         return expected_context(self._networks[network], self._precision or "fp16", nodes, self._client.limits)
 
     async def model(self, name: str) -> TextModel:
