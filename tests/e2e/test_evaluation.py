@@ -83,6 +83,15 @@ def test_an_interrupted_comparison_leaves_the_training_a_success(run, trained, m
     assert "dcnr model promote club" in done.stdout
 
 
+def test_a_repeated_command_and_a_session_as_model_get_advice_that_works(net, run):
+    net.add_data(RECORDS, like="chat", name="again", split=0.0)
+    command = "train", "chat", "--data", "again", "--steps", 1, "--name", "twice"
+    run(*command)
+    assert "run `dcnr model promote twice --name NAME`" in run("train", "twice", *command[2:6], code=2).output
+    (advice,) = re.findall(r"next: dcnr (model promote \w+ --name twice-v1)", run(*command).stdout)
+    run(*advice.split())
+
+
 def test_each_model_reads_a_file_with_its_own_template(net, run, trained, tmp_path):
     path = tmp_path / "pairs.csv"
     path.write_text("Frage,Erwiderung\nIs 3 even?,no\nNone,\nLong," + "x" * 600 + "\nBeyond the rows," + "y" * 100)

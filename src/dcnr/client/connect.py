@@ -21,7 +21,7 @@ from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, Us
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
-from dcnr.model.lora import LoRA, check_base, lora_in
+from dcnr.model.lora import LoRA, check_base, check_continued, lora_in
 from dcnr.model.rewrite import rewritten
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.runtime.keywords import method_of
@@ -220,6 +220,10 @@ class AsyncClient(ReleaseRequests):
         except UnknownName:
             release = await self.named_release(str(model))
             if release is None:
+                if any(session.name == model for session in await self.sessions()):
+                    raise UnknownName(
+                        f"{model!r} is a session, expected a model or release: run `dcnr model promote {model} --name NAME`, and train NAME"
+                    ) from None
                 raise
             written = (await self.network(release.release.network))[1]
             if precision:  # Only of activations: the weights are there.
@@ -260,10 +264,14 @@ class AsyncClient(ReleaseRequests):
         return run
 
     async def _with_adapter_of(self, source: str, options: TrainOptions) -> TrainOptions:
-        """Returns the options with the LoRA settings of ``source``, if that is an adapter release and the user has chosen no others."""
+        """Returns the options with the LoRA settings of ``source`` if that is an adapter release. Raises :class:`UsageError` for others."""
         release = await self.named_release(source)
         own = None if release is None else lora_in(release.release.rewrites)
-        return replace(options, lora=own) if own is not None and options.lora in (None, LoRA()) else options
+        if release is None or own is None:
+            return options
+        if options.lora not in (None, LoRA()):
+            check_continued(options.lora, own, release.release.name)
+        return replace(options, lora=own)
 
     async def _create_awaiting_pnodes(
         self, create: Callable[[], Awaitable[AsyncRun]], notify: Callable[[str], None]

@@ -46,7 +46,7 @@ class TrainOptions(RecipeOptions):
     batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
     microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
     gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 with LoRA, else 0")  # type: ignore[assignment]
-    eval_every: int | None = derived(_INHERITED["eval_every"], "0; with LoRA a fifth of the steps")  # type: ignore[assignment]
+    eval_every: int | None = derived(_INHERITED["eval_every"], "0; with LoRA up to five times")  # type: ignore[assignment]
     eval_batches: int | None = derived(_INHERITED["eval_batches"], "4; with LoRA 64 examples")  # type: ignore[assignment]
     tokenizer: str | None = option(
         None, DATA, "For text files: bpe:N, bytes or a tokenizer file. Default: bpe of the model's vocabulary."

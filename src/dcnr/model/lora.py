@@ -87,6 +87,16 @@ def check_base(lora: LoRA | None, source: str, model: str) -> None:
         )
 
 
+def check_continued(lora: LoRA | None, own: LoRA | None, release: str) -> None:
+    """Raises :class:`UsageError` if a release is an adapter with the settings ``own``, and would be trained further with others."""
+    if own not in (None, lora):
+        raise UsageError(
+            f"lora: release {release!r} is an adapter with {own}, which further training must keep. For other settings, train its base, "
+            "or merge it (`dcnr model export-hf --merge`) and import the result",
+            argument="lora",
+        )
+
+
 def is_lora(rewrite: str) -> bool:
     """Whether the graph rewrite of this name inserts LoRA adapters."""
     return rewrite.startswith(_PREFIX)

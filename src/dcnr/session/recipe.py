@@ -405,6 +405,8 @@ class Recipe(RecipeOptions):
         value = _json(self)
         if self.columns:
             value["columns"] = dict(self.columns)
+        if self.lora is not None:
+            value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
         return value
 
     @staticmethod

@@ -83,6 +83,7 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         if info.state != "finished" or not record.tokenizer or not (base := release_in(record.init)):
             return
         taken = {known.release.name for known in net.releases()}
+        unique = sum(other.name == info.name for other in net.sessions()) == 1
     except (DCNRError, KeyboardInterrupt):
         return
     name, where = info.name or run.id[:12], f" --network {quote(network)}" if network else ""
@@ -92,7 +93,7 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         warn(f"no comparison with the base: {'interrupted' if isinstance(error, KeyboardInterrupt) else error}")
     release = next(free for number in count(1) if (free := f"{name}-v{number}") not in taken)
     say("")
-    say(f"next: dcnr model promote {quote(name)} --name {quote(release)}{where}")
+    say(f"next: dcnr model promote {quote(name) if unique else run.id[:12]} --name {quote(release)}{where}")
     say(f"      dcnr chat{where}")
 
 
