@@ -54,7 +54,8 @@ def shown(*arguments: object, **variables: str) -> dict[str, tuple[Any, str]]:
 
 def test_each_layer_beats_the_one_below(file: Path) -> None:
     lr = "dcnr train --lr"
-    assert shown("train")[lr] == (3e-4, "default")
+    assert shown("train")[lr] == (None, "default"), "it depends on --lora"
+    assert shown("train")["dcnr train --clip-norm"] == (1.0, "default")
     assert shown("train", "--config", file)[lr] == (0.01, f"file {file}:4")
     assert shown("train", "--config", file, DCNR_TRAIN_LR="0.5")[lr] == (0.5, "variable DCNR_TRAIN_LR")
     both = shown("train", "--lr", "0.7", "--config", file, DCNR_TRAIN_LR="0.5")
@@ -131,7 +132,7 @@ def test_every_option_of_every_command_is_shown() -> None:
     assert len(everything) > 80
     assert {"dcnr --debug", "dcnr pnode --memory", "dcnr network template --preset"} <= set(everything)
     assert {source for _, source in everything.values()} == {"default"}
-    assert re.search(r"^dcnr train +--lr +0.0003 +default *$", dcnr("config", "show").stdout, re.MULTILINE)
+    assert re.search(r"^dcnr train +--clip-norm +1.0 +default *$", dcnr("config", "show").stdout, re.MULTILINE)
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def imported(hub: Hub, invoke: Invoke) -> dict[str, Any]:
     result = invoke("model", "import-hf", f"https://huggingface.co/{NAME}", "--yes", "--json")
     for fact in (
         "somebody/small-gpt2, revision 607a30d783df",
-        "license           mit",
+        "license               mit",
         "the connected PNodes have that",
     ):
         assert fact in result.stderr

@@ -90,7 +90,7 @@ async def test_litellm():
         stream = await litellm.acompletion(messages=HELLO, stream=True, **settings)
         assert "".join([part.choices[0].delta.content or "" async for part in stream]) == "Hello, world!"
         with pytest.raises(litellm.ContextWindowExceededError):
-            await litellm.acompletion(messages=HELLO, max_tokens=50, **settings)
+            await litellm.acompletion(messages=[{"role": "user", "content": "Hello, world! " * 40}], **settings)
 
 
 async def test_llm():

@@ -340,6 +340,7 @@ def test_nobody_stores_a_checkpoint_as_an_updater_once_a_pipeline_is_logged():
         state=SessionState(placement={"linear_0": host}, data_parallel=True),
         steps=SimpleNamespace(next_step=6),
         checkpoints=SimpleNamespace(step_in_flight=3),
+        commits=SimpleNamespace(owned=("linear_0", "output")),
     )
     collectives = Collectives(session, lambda peer: True, lambda: None)
     assert collectives.storing() == "host"
