@@ -147,7 +147,8 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
         wait_for_nodes(client, 2)
         if memory != str(ROOM):
             processes.start("stranger", *joined)
-        run = train(client, tmp_path, checkpoint_every=0)
+        # Until the first checkpoint is due, a rollback can also undo the steps that were settled before an auditor had joined.
+        run = train(client, tmp_path, checkpoint_every=ENDLESS)
         if memory == str(ROOM):  # Auditors with more room come after the placement, or they would hold the whole model.
             Following(run).until_step(1)
             processes.start("stranger", *joined)
