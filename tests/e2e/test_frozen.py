@@ -155,7 +155,7 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
             start_trusted("auditor")
         until(lambda: audits(client, liar, "failed"))
         failed = audits(client, liar, "failed")[0]
-        until(lambda: list(processes.store.glob(f"community/evidence/{failed['evidence']}/*.json")))
+        until(lambda: any(node.quarantine for node in client.nodes()))
         Following(run).until_further_step()
         run.suspend()
         assert_bits_of_the_oracle(client, run)

@@ -88,6 +88,7 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
                 assert (found["result"], found["peer"], found["auditors"]) == ("failed", liar, [trusted, honest])
             (reason,) = [node.quarantine for node in await net.nodes() if node.quarantine]
             assert reason.startswith("its response to an inference request was wrong")
+            assert f"dcnr trust check {found['evidence'][:12]}" in reason
             check = ["trust", "check", found["evidence"][:12], "--network", local.address]
             checked = await asyncio.to_thread(CliRunner().invoke, app, check)
             assert "PROVEN WRONG" in checked.output, checked.output

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -27,6 +28,7 @@ from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
+from dcnr.trust.ledger import check_command
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
 PREFIX_LEAST = 4
@@ -215,7 +217,7 @@ class Requests:
         """
         from dcnr.runtime.keys import verify
 
-        sealed = await self.data.get_evidence(name)
+        sealed = await self._sealed_evidence(name)
         opened = open_sealed(sealed, verify)
 
         async def read(sha256: Sha256) -> bytes:
@@ -228,6 +230,24 @@ class Requests:
             return to_file(sealed, [await read(sha256) for sha256 in opened.evidence.objects])
         except NotFound:
             return to_file(sealed, ())
+
+    async def _sealed_evidence(self, name: str) -> bytes:
+        """The signed description of evidence. A quarantine names its evidence while the orchestrator still copies the weights and
+        examples into it, so this waits up to ``client_patience_s`` for such evidence."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.limits.client_patience_s
+        while True:
+            try:
+                return await self.data.get_evidence(name)
+            except NotFound as error:
+                command = check_command(name)
+                if not name or not any(command in node.quarantine for node in await self.nodes()):
+                    raise
+                if loop.time() >= deadline:
+                    raise NotFound(
+                        f"evidence {name!r} is still being stored, or was deleted as old evidence: try again in a few minutes"
+                    ) from error
+            await asyncio.sleep(self.limits.store_retry_s)
 
     async def delete_data(self, name: str) -> DatasetId:
         """Deletes a dataset, found as by :meth:`dataset`. Raises :class:`UnknownName`, and :class:`Refused` while an unfinished session

@@ -40,6 +40,11 @@ UNIX_S_MOST = 2**37
 """Largest accepted Unix time, in the year 6325."""
 
 
+def check_command(evidence: str) -> str:
+    """The command that checks evidence, as the reason of a quarantine names it. ``evidence``: its id, or a prefix."""
+    return f"dcnr trust check {evidence[:12]}"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettledWork:
     """An item of the ledger: a PNode's work in the steps ``first`` to ``last`` (inclusive) of a session, with its audit result."""
@@ -156,7 +161,7 @@ class AuditFailure:
         where = f"{steps} of session {self.session[:12]}"
         if self.withheld:
             return f"for several audits in a row, the last one of {where}, it did not supply the data ({when})"
-        check = f"; check the evidence with `dcnr trust check {self.evidence[:12]}`" if self.evidence else ""
+        check = f"; check the evidence with `{check_command(self.evidence)}`" if self.evidence else ""
         if self.session.startswith(SERVING):
             return f"its response to an inference request was wrong: other PNodes computed it again ({when}){check}"
         return f"its results of {where} were wrong: other PNodes computed them again ({when}){check}"
