@@ -22,6 +22,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import NOT_SERVING
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
@@ -187,6 +188,26 @@ async def test_the_same_one_is_asked_again_if_there_is_no_other() -> None:
     # After a second failure in a row, the orchestrator is asked for another PNode.
     wanted = [message.avoid for message in network.asked if isinstance(message, m.FollowReplicas)]
     assert wanted == [(), ("a",)]
+
+
+async def test_refusals_of_a_reloading_replica_do_not_end_a_request() -> None:
+    patient = replace(QUICK, redial_most_s=0.001, serving_retry_s=0.001, client_patience_s=60.0)
+    network = Network(replica("a"))
+    network.breaks["a"] = [(0, Unavailable(f"{NOT_SERVING}: ask another one"))] * 20
+    async with network.client(patient) as client, client.answers("it") as answers:
+        assert len(tokens(await ask(answers))) == 8
+        network.breaks["a"] = [(0, Unavailable("its process has ended"))] * 20
+        with pytest.raises(Unavailable, match="has ended"):
+            await ask(answers)
+    assert len(network.breaks["a"]) == 12
+
+
+async def test_a_replica_that_never_finishes_reloading_ends_a_request() -> None:
+    network = Network(replica("a"))
+    network.breaks["a"] = [(0, Unavailable(NOT_SERVING))] * 1000
+    async with network.client() as client, client.answers("it") as answers:
+        with pytest.raises(Unavailable, match="does not serve this model"):
+            await ask(answers)
 
 
 class NewTokens(Network):

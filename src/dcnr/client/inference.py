@@ -20,7 +20,7 @@ from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LENGTH, STOP
+from dcnr.protocol.inference import LENGTH, NOT_SERVING, STOP
 from dcnr.session.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
@@ -308,7 +308,10 @@ class Answers:
     def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
         """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
         limits, now = self._client.limits, asyncio.get_running_loop().time()
-        completion.lost, completion.attempts = error, completion.attempts + 1
+        completion.lost = error
+        # A replica that reloads has not seen the request, so its refusals only count if they go on for too long.
+        if NOT_SERVING not in str(error) or now - completion.heard_at > limits.client_patience_s:
+            completion.attempts += 1
         if completion.attempts >= _ATTEMPTS:
             raise error
         before = self._failures.get(_identity(replica))

@@ -23,6 +23,7 @@ from dcnr.errors import DCNRError, NoCapacity, Refused, Unavailable
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
+from dcnr.protocol.inference import NOT_SERVING
 from dcnr.protocol.messages import AnswerAudited, Ask, PartData, ServeModel, Signed, StateRef
 from dcnr.runtime import frames
 from dcnr.runtime.forks import ChildProcess
@@ -297,7 +298,7 @@ class ServingProcesses:
     def _ready(self, serving: str) -> _ServingProcess:
         child = self._running.get(serving)
         if child is None or child.stopping or child.status.state != "ready" or not child.tokens:
-            raise Unavailable("this PNode does not serve this model, or not yet: ask another one")
+            raise Unavailable(f"{NOT_SERVING}: ask another one")
         return child
 
     async def _stream(self, child: _ServingProcess, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:

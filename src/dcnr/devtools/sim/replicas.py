@@ -15,7 +15,7 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, Unavailable, Unreachable
 from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LENGTH
+from dcnr.protocol.inference import LENGTH, NOT_SERVING
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 VOCABULARY: Final = 50
@@ -132,7 +132,7 @@ class ServingProcesses:
         if process.machine is None:
             raise Unreachable("its port refuses connections")
         if replica is None or not replica.ready or replica.stopping or not replica.tokens:
-            raise Unavailable("this PNode does not serve this model, or not yet")
+            raise Unavailable(NOT_SERVING)
         if request.token not in replica.tokens:
             raise Refused("the permission to ask this PNode is wrong or too old")
         text, runs = list(request.prompt), False
