@@ -740,6 +740,10 @@ class StoreHashPieces(Effect):
     piece_bytes: int
 
 
+StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights | StoreHashPieces
+"""The store effects to which a driver replies with an event."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PiecesHashed(Event):
     id: int

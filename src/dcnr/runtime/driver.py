@@ -322,15 +322,7 @@ class Driver:
                 self._start(self._servings.draw_again(effect, self.post), effect)
             case e.StopServing(serving=serving, patience_s=patience_s):
                 self._servings.stop(serving, patience_s)
-            case (
-                e.StoreCreate()
-                | e.StoreGet()
-                | e.StoreList()
-                | e.StoreCheck()
-                | e.StoreCopy()
-                | e.StoreWeights()
-                | e.StoreHashPieces()
-            ):
+            case _ if isinstance(effect, e.StoreRequest):
                 self._start(self._store_effects.ask(effect), effect)
             case e.StoreDelete(keys=keys):
                 self._start(self._store_effects.delete(keys), effect)

@@ -27,6 +27,7 @@ from dcnr.machine import (
     StoreHashPieces,
     StoreList,
     StoreListed,
+    StoreRequest,
     StoreTaken,
     StoreWeights,
 )
@@ -36,8 +37,6 @@ from dcnr.session.release import weights_key
 from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 logger = logging.getLogger(__name__)
-
-StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights | StoreHashPieces
 
 
 class StoreEffects:

@@ -184,15 +184,7 @@ class Driver(Timeline):
                 before = process.admitted.pop(session, ())
                 if token:  # Like the real snapshot store, also accept the previous token.
                     process.admitted[session] = (*(t for t in before if t != token), token)[-2:]
-            case (
-                e.StoreCreate()
-                | e.StoreGet()
-                | e.StoreList()
-                | e.StoreCheck()
-                | e.StoreCopy()
-                | e.StoreWeights()
-                | e.StoreHashPieces()
-            ):
+            case _ if isinstance(effect, e.StoreRequest):
                 self._store_effects.perform(process, effect)
             case e.StoreDelete(keys=keys):
                 self.store.delete(process, keys)

@@ -30,7 +30,6 @@ from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
 Callback = Callable[[Any], None]
-StoreCall = e.StoreCreate | e.StoreGet | e.StoreList | e.StoreCheck | e.StoreCopy | e.StoreWeights | e.StoreHashPieces
 TransferEffect = e.Download | e.Obtain | e.Upload | e.GetPiece
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
 """Shape of one example and dtype, for each column of a dataset."""
@@ -231,7 +230,7 @@ class StoreEffects:
         self._store = store
         self._flows = Flows()
 
-    def perform(self, process: Process, effect: StoreCall) -> None:
+    def perform(self, process: Process, effect: e.StoreRequest) -> None:
         life = process.life
 
         def deliver(event: e.Event) -> None:
@@ -240,13 +239,13 @@ class StoreEffects:
 
         self._flows.start(self._answer(process, effect), deliver)
 
-    async def _answer(self, process: Process, effect: StoreCall) -> e.Event:
+    async def _answer(self, process: Process, effect: e.StoreRequest) -> e.Event:
         try:
             return await self._outcome(process, effect)
         except StoreUnavailable as error:
             return e.StoreFailed(id=effect.id, reason=str(error))
 
-    async def _outcome(self, process: Process, effect: StoreCall) -> e.Event:
+    async def _outcome(self, process: Process, effect: e.StoreRequest) -> e.Event:
         id = effect.id
         damaged: dict[str, str] = {}
         match effect:
