@@ -23,7 +23,8 @@ def listening(address: str) -> Iterator[socket.socket]:
     host, port = host_of(address), int(address.rpartition(":")[2])
     try:
         family, kind, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-        listener = socket.socket(family, kind)
+        # Only if the protocol is named does asyncio turn off Nagle's algorithm, which delays a response's body by 40 ms.
+        listener = socket.socket(family, kind, socket.IPPROTO_TCP)
     except OSError as error:
         raise Unavailable(f"cannot listen at {address}: {error}") from error
     with listener:
