@@ -339,6 +339,8 @@ class Limits:
     """Most stop tokens of an inference request. Models have up to five."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
+    stream_interval_s: float = 0.05
+    """Least time between two chunks of a streamed response. A message costs PNode and gateway a third as much as a small model's token."""
     response_keepalive_s: float = 2.0
     """Interval of the keepalives of a waiting inference response, so that a hanging process is noticed."""
     engine_step_s: float = 60.0
@@ -364,7 +366,7 @@ class Limits:
     prefill_step_s: float = 3.0
     """Target duration of a prefill step, for which slow machines shrink the chunk: requests and aborts are only read between steps."""
     serving_overhead_bytes: int = 250 << 20
-    """Memory of a serving process in addition to weights and caches: interpreter and torch."""
+    """Memory of a serving process in addition to weights and caches: interpreter, LLVM or torch, and the logits of a batch."""
     serving_positions_least: int = 4096
     """Least KV cache, in tokens, for which a PNode needs memory to serve a model; at most the model's context length."""
     serving_restarts: int = 3

@@ -206,7 +206,7 @@ def test_contract_defaults_and_built_values_pass(options: list[str]) -> None:
         (["pnode", "--http-proxy", "127.0.0.1:3128"], "--http-proxy takes http://HOST:PORT, found '127.0.0.1:3128'"),
         (["orchestrator", "--listen", "nonsense"], "port up to 65535"),
         (["gateway", "--listen", "nonsense"], "--listen takes HOST:PORT"),
-        (["gateway", "--serve-precision", "int4"], "--serve-precision int4: expected fp16 or float32"),
+        (["gateway", "--serve-precision", "int4"], "--serve-precision int4: expected int8, fp16 or float32"),
         (["up", "--charter", "charter.json", "--orchestrators", "2"], "--charter: `dcnr up` starts one orchestrator"),
         (["up", "--http", "nonsense"], "--http takes HOST:PORT"),
         (["pnode", "--listen", "127.0.0.1:7002-7001"], "--listen takes ports from 1 to 65535 as FIRST-LAST"),

@@ -111,7 +111,7 @@ def test_the_life_of_an_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
 @pytest.mark.trial
 def test_an_adapter_that_fits_on_no_pnode_answers_like_its_merged_model(tmp_path: Path) -> None:
     base = dcnr.pretrained(small_gpt2.write(tmp_path / "base"))
-    whole = memory(analyse(base.definition), "fp16", LIMITS)
+    whole = memory(analyse(base.definition), "int8", LIMITS)
     with (
         LocalNetwork(tmp_path / "network", 2, 1, memory_bytes=whole.fixed + whole.least - 1) as local,
         dcnr.connect(local.address) as net,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -16,74 +17,87 @@ from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.protocol.messages import Sampling
+from dcnr.protocol.messages import Sampling, TokenLogprobs
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
 from tests.e2e.test_releases import Half
 
 MODEL = analyse(dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=300, context=120).definition()).definition
-SHORT = with_context(analyse(MODEL), 32).definition
-"""The same model with a declared input that is shorter than the prompt."""
+_LONG = analyse(dcnr.templates.llama(layers=2, dim=32, heads=2, vocab=300, context=50_000).definition())
+ENDLESS = with_context(_LONG, 32).definition
+"""A model whose declared input is shorter than the prompt, and whose responses last until a test has interrupted them."""
 PROMPT = tuple(range(20, 60))
 SAMPLING = Sampling(temperature=1.0, top_p=0.9, repetition_penalty=1.1)
 LENGTH = 80
-ATTEMPTS = 10
 
 
-async def written(answers: Answers, position: int, happens: Callable[[], object]) -> list[tuple[int, str]]:
-    """The tokens of an answer, each with its PNode. After so many of them, something happens."""
-    found: list[tuple[int, str]] = []
-    async with aclosing(answers.stream(PROMPT, max_tokens=LENGTH, sampling=SAMPLING, seed=7)) as pieces:
+class Token(NamedTuple):
+    id: int
+    logprobs: TokenLogprobs
+    fingerprint: str
+
+
+async def written(
+    answers: Answers, enough: Callable[[list[str]], bool], position: int = 0, happens: Callable[[str], object] = print
+) -> list[Token]:
+    """Reads a response until the PNodes of its tokens are ``enough``. At ``position``, something happens to the current PNode."""
+    found, peers = [], []
+    async with aclosing(answers.stream(PROMPT, max_tokens=10**6, sampling=SAMPLING, seed=7, logprobs=2)) as pieces:
         async for piece in pieces:
-            before, found = len(found), [*found, *((token, piece.peer) for token in piece.tokens)]
-            if before < position <= len(found):
-                happens()
-    return found
+            for token, logprobs in zip(piece.tokens, piece.logprobs, strict=True):
+                found.append(Token(token, logprobs, piece.fingerprint))
+                peers.append(piece.peer)
+                if len(found) == position:
+                    happens(piece.peer)
+                if enough(peers):
+                    return found
+    pytest.fail(f"the response has ended after {len(found)} tokens")
 
 
-async def tokens(answers: Answers, position: int = 0, happens: Callable[[], object] = lambda: None) -> list[int]:
-    return [token for token, _ in await written(answers, position, happens)]
+def failed_over(peers: list[str]) -> bool:
+    return len(peers) > 10 and peers[-10] != peers[0]
+
+
+def as_long_as(length: int) -> Callable[[list[str]], bool]:
+    return lambda peers: len(peers) == length
+
+
+async def tokens(answers: Answers) -> list[Token]:
+    return await written(answers, as_long_as(LENGTH))
 
 
 async def test_no_token_changes_when_processes_are_killed(tmp_path: Path) -> None:
     with LocalNetwork(tmp_path / "network", 3, 1) as local:
         async with dcnr.AsyncClient(local.address) as net:
-            await net.add_release(Half(SHORT, b""), name="words")
+            await net.add_release(Half(ENDLESS, b""), name="words")
             async with net.answers("words") as answers:
-                whole = await tokens(answers)
-                assert len(whole) == LENGTH
+
+                def kill(peer: str) -> None:
+                    local.kill([child.peer for child in local.pnodes].index(peer))
+
                 for position in (1, 20):
-                    # A fast PNode may have sent all tokens before the signal arrives.
-                    for _ in range(ATTEMPTS):
-                        ((_, peer), *_) = await written(answers, 0, lambda: None)
-                        (number,) = [number for number, child in enumerate(local.pnodes) if child.peer == peer]
-                        found = await written(answers, position, lambda number=number: local.kill(number))
-                        assert [token for token, _ in found] == whole
-                        if found[0][1] != found[-1][1]:
-                            break
-                        local.start_pnode()
-                    else:
-                        pytest.fail("no answer was continued by another PNode")
-                assert await tokens(answers, 10, local.kill_orchestrator) == whole
+                    continued = await written(answers, failed_over, position, kill)
+                    assert continued == await written(answers, as_long_as(len(continued)))
+                whole = await written(answers, as_long_as(500))
+                assert await written(answers, as_long_as(500), 1, lambda _: local.kill_orchestrator()) == whole
                 local.start_orchestrator()
-                assert await tokens(answers) == whole
+                assert await tokens(answers) == whole[:LENGTH]
 
 
 async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Path) -> None:
     model = with_context(analyse(MODEL), 80).definition  # The response is longer.
-    whole = memory(rewritten(analyse(model), SERVING), "fp16", LIMITS)
+    whole = memory(rewritten(analyse(model), SERVING), "int8", LIMITS)
     size = whole.fixed + whole.least
     with LocalNetwork(tmp_path / "network", 2, 1, memory_bytes=size - 1) as local:
         async with dcnr.AsyncClient(local.address) as net:
             await net.add_release(Half(model, b""), name="words")
             async with net.answers("words") as answers:
                 split = await tokens(answers)
-                assert len(split) == LENGTH
                 assert [len(node.servings) for node in await net.nodes()] == [1, 1]
                 local._memory_bytes = 2 * size
                 local.start_pnode()
                 local.kill(0)
-                assert await tokens(answers) == split
+                assert [token[:2] for token in await tokens(answers)] == [token[:2] for token in split]
 
 
 def test_training_beside_answers_has_the_same_bits(tmp_path: Path) -> None:

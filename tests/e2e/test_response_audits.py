@@ -17,14 +17,17 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.connect import AsyncClient
 from dcnr.membership.identity import sign
+from dcnr.model.analysis import analyse
+from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ANSWER, ResponseReceipt
-from tests.e2e.test_inference import PROMPT, SHORT
+from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
 
+SHORT = with_context(analyse(MODEL), 32).definition
 REPORTS = 100
 """One of ten is audited."""
 

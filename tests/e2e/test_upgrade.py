@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -17,8 +16,10 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.inference.serving_class import KNOWN_ANSWERS
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
+from tests.e2e.test_releases import MODEL, Half
 from tests.released import SOURCES
 
 
@@ -101,22 +102,32 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
 
 
 @pytest.mark.trial
-def test_pnodes_of_version_0_2_have_the_same_serving_classes(tmp_path: Path) -> None:
-    """Otherwise, old and new PNodes could not continue or audit each other's responses during an upgrade."""
+async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_path, monkeypatch):
     with tarfile.open(SOURCES["20ec03c"]) as archive:
         archive.extractall(tmp_path, filter="data")
-    program = (
-        "import importlib, sys\n"
-        "module = importlib.import_module(sys.argv[1])\n"
-        "print(module.__file__)\n"
-        "print([module.find_kernels(precision).serving_class for precision in module.PRECISIONS])"
-    )
-    (old_file, old), (new_file, new) = (
-        subprocess.check_output([sys.executable, "-c", program, name], env=os.environ | path, text=True).splitlines()
-        for name, path in (
-            ("dcnr.adapters.torch.serving.serving_class", {"PYTHONPATH": str(tmp_path / "src")}),
-            ("dcnr.inference.serving_class", {}),
-        )
-    )
-    assert old_file != new_file
-    assert old == new
+    processes, store = Processes(tmp_path), str(tmp_path / "store")
+
+    async def served_by(answers):
+        chunks = [chunk async for chunk in answers.stream((1, 2, 3), max_tokens=4, seed=0)]
+        assert sum(len(chunk.tokens) for chunk in chunks) == 4
+        return chunks[-1].peer, chunks[-1].fingerprint.endswith(KNOWN_ANSWERS["int8"])
+
+    try:
+        arguments = "--listen", "127.0.0.1:0", "--insecure"
+        address = processes.start("orchestrator", "orchestrator", "--store", store, *arguments).address
+        with monkeypatch.context() as released:
+            released.setenv("PYTHONPATH", str(tmp_path / "src"))
+            old = processes.start("old", "pnode", "--bootstrap", address, *arguments)
+        async with dcnr.AsyncClient(address) as net:
+            await net.add_release(Half(MODEL.definition(), b""), name="words")
+            async with net.answers("words") as answers, net.answers("words", "int8") as explicit:
+                assert await served_by(answers) == (old.peer, False)
+                await explicit.model()
+                assert "too old to serve int8 weights" in explicit.reason
+                new = processes.start("new", "pnode", "--bootstrap", address, *arguments)
+                assert await served_by(explicit) == (new.peer, True)
+                while (found := await served_by(answers))[0] == old.peer:
+                    await answers.replicas.changed(1.0)
+                assert found == (new.peer, True)
+    finally:
+        processes.end()

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import torch
 from safetensors.numpy import load
 
 from dcnr.huggingface import read_pretrained
 from dcnr.inference.decoder import Decoder
-from dcnr.inference.sampler import Sampler, draw, logprobs
+from dcnr.inference.sampler import TokenQuery, process_logits
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
+from dcnr.protocol.inference import LENGTH, STOP, Sampling
 from tests.gateway.serving import Model, Piece, tokenizer
 
 
@@ -27,33 +26,33 @@ class Computed(Model):
 
     def __post_init__(self) -> None:
         read = read_pretrained(self.folder)
-        weights: dict[str, torch.Tensor] = {}
+        weights = {}
         for vnode, data in read.weights():
-            weights |= {
-                f"{vnode}.{name.removeprefix('param.')}": torch.tensor(value) for name, value in load(data).items()
-            }
+            weights |= {f"{vnode}.{name.removeprefix('param.')}": value for name, value in load(data).items()}
         self.decoder = Decoder(rewritten(analyse(read.definition), SERVING), weights, precision="float32")
         self.context = self.decoder.context
 
     async def stream(
         self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
     ) -> AsyncGenerator[Piece]:
-        top, size = settings["logprobs"], tokenizer().vocab
-
-        def scored(logits: torch.Tensor, tokens: Sequence[int]) -> tuple[TokenLogprobs, ...]:
-            return tuple(logprobs(logits, tokens, top, size))
-
-        sampler = Sampler(**asdict(sampling) | {"seed": seed or 0}, prompt=prompt)
-        self.decoder.free(0)
+        top, size, text = settings["logprobs"], tokenizer().vocab, list(prompt)
+        query = TokenQuery(
+            position=0, known=-1, logprobs=top, sampling=replace(sampling, seed=seed or 0), prompt=prompt
+        )
         (logits,) = self.decoder.step([(0, position, token) for position, token in enumerate(prompt)])
         if settings["prompt_logprobs"]:
-            yield Piece(prompt_logprobs=scored(logits[:-1], prompt[1:]))
+            known = [replace(query, known=token) for token in prompt[1:]]
+            yield Piece(
+                prompt_logprobs=tuple(
+                    score for _, score in process_logits(logits[:-1], known, size, self.decoder.backend)
+                )
+            )
         for count in range(1, max_tokens + 1):
-            position = len(prompt) + count - 1
-            [token] = draw(logits[-1:], [sampler], [position], size)
-            sampler.add(token)
+            query = replace(query, position=len(text), answer=text[len(prompt) :])
+            ((token, score),) = process_logits(logits[-1:], [query], size, self.decoder.backend)
             finish = STOP if token in settings["stop"] else LENGTH if count == max_tokens else ""
-            yield Piece(tokens=(token,), logprobs=scored(logits[-1:], [token]) if top >= 0 else (), finish=finish)
+            yield Piece(tokens=(token,), logprobs=(score,) if score else (), finish=finish)
             if finish:
                 return
-            (logits,) = self.decoder.step([(0, position, token)])
+            (logits,) = self.decoder.step([(0, len(text), token)])
+            text.append(token)

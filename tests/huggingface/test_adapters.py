@@ -70,7 +70,7 @@ class Imported:
         weights = StoredWeights(rewritten(written, (*TRAINING, self.lora.rewrite)), files)
         decoder = Decoder(rewritten(written, SERVING), weights, precision="float32", slots=1)
         rows = [(0, position, int(token)) for position, token in enumerate(tokens)]
-        return decoder.step(rows, logits_rows=range(len(rows)))[0].numpy()
+        return decoder.step(rows, logits_rows=range(len(rows)))[0]
 
     def export(self, folder):
         provenance = Provenance(name="tuned", lora=self.lora, base=a_base())

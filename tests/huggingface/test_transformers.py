@@ -147,21 +147,19 @@ def test_there_and_back(case, make, transformers, tmp_path):
 
 @pytest.mark.parametrize("case", ["mistral", "gemma 3", "qwen2, yarn", "gpt2"])
 def test_a_short_row_length_leaves_serving_all_positions(case, make):
-    import torch
-
     from dcnr.inference.decoder import Decoder
 
     model_type, config = CASES[case]
     model, folder = make(model_type, config | {"n_positions" if case == "gpt2" else "max_position_embeddings": 200})
     read = read_pretrained(folder, context=4)
     weights = {
-        f"{vnode}.{name.removeprefix('param.')}": torch.tensor(value)
+        f"{vnode}.{name.removeprefix('param.')}": value
         for vnode, data in read.weights()
         for name, value in tensors_of(data).items()
     }
     decoder, tokens = Decoder(analyse(read.definition), weights, precision="float32"), drawn(200)
     rows = [(0, position, token) for position, token in enumerate(tokens[0].tolist())]
-    found = torch.cat([decoder.step(rows[first : first + 50])[0] for first in range(0, 200, 50)])
+    found = np.concatenate([decoder.step(rows[first : first + 50])[0] for first in range(0, 200, 50)])
     np.testing.assert_allclose(found, expected(model, tokens)[0], atol=1e-4)
     assert with_context(analyse(read.definition), 200).definition.inputs[0].shape == (200,)
     assert all(not node.config.get("window") for node in with_context(analyse(read.definition), 4).definition.nodes)

@@ -1,18 +1,26 @@
 """The decoder against the arithmetic of training, which computes the complete text."""
 
+import functools
+
+import numpy as np
 import pytest
 import torch
 
-from dcnr.ids import VNodeId
-from dcnr.inference import decoder, kernels
-from dcnr.inference.decoder import Decoder
-from dcnr.inference.serving_class import Kernels, find_kernels
+from dcnr.errors import ComputeError
+from dcnr.inference import layers
+from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder, served_vnodes
+from dcnr.inference.kernels.program import Program
+from dcnr.inference.kernels.target import find_target
+from dcnr.inference.layers import runs_in_torch
+from dcnr.inference.packing import CacheFile
+from dcnr.model import kv_cache_support
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, published
-from tests.inference.texts import module_of, text_of
+from tests.inference.texts import module_of, text_of, weights_of
 
 CONTEXT = 150
 """More than two blocks of the cache."""
@@ -79,105 +87,185 @@ MODELS = {
 }
 
 
+@functools.cache
 def _model(name):
     definition = MODELS[name]().definition()
-    module, text = module_of(definition), text_of(definition, CONTEXT)
+    text = text_of(definition, CONTEXT)
     with torch.no_grad():
-        expected = module(torch.tensor([text]))[0]
-    weights = {key: tensor.detach() for key, tensor in module.state_dict().items()}
-    return rewritten(analyse(definition), SERVING), weights, text, expected
+        expected = module_of(definition)(torch.tensor([text]))[0].float().numpy()
+    return rewritten(analyse(definition), SERVING), weights_of(definition), text, expected
 
 
 def _rows(text, first, count, slot=0):
     return [(slot, position, text[position]) for position in range(first, first + count)]
 
 
-@pytest.mark.parametrize("name", MODELS)
-def test_logits_are_those_of_training(name):
-    network, weights, text, expected = _model(name)
-    exact = Decoder(network, weights, precision="float32", slots=3)
+def _in_busy_batches(model, text):
     found, first = [], 0
     for turn, count in enumerate((7, 1, 1, 60, 1, 70, 10)):
         batch = _rows(text, turn, 1, slot=2) + _rows(text, first, count, slot=1)
-        found.append(exact.step(batch)[0][1:])
+        found.append(model.step(batch)[0][1:])
         first += count
-    torch.testing.assert_close(torch.cat(found), expected, rtol=2e-4, atol=2e-4)
-    half = Decoder(network, weights, precision="fp16")
-    assert half.position_bytes == serving_bytes(network, "fp16")[1]
-    (logits,) = half.step(_rows(text, 0, CONTEXT), logits_rows=[CONTEXT - 1, 3])
-    torch.testing.assert_close(logits, expected[[-1, 3]], rtol=2e-2, atol=2e-2)
+    return np.concatenate(found)
 
 
-def test_machines_without_fitting_kernels_compute_rows_one_by_one(monkeypatch):
-    found = Kernels(precision="float32", alone=True, padded=False, serving_class="")
-    monkeypatch.setattr(decoder, "find_kernels", lambda _precision: found)
-    network, weights, text, expected = _model("llama")
-    slow = Decoder(network, weights, slots=2)
-    (whole,) = slow.step(_rows(text, 0, 70) + _rows(text, 0, 3, slot=1))
-    torch.testing.assert_close(whole[:70], expected[:70], rtol=2e-4, atol=2e-4)
-    slow.free(0)
-    assert torch.equal(torch.cat([slow.step(_rows(text, place, 1))[0] for place in range(70)]), whole[:70])
+@pytest.mark.parametrize("name", MODELS)
+def test_logits_are_those_of_training(name):
+    network, weights, text, expected = _model(name)
+    assert not any(runs_in_torch(info, Backend(target=find_target())) for info in served_vnodes(network, None))
+    exact = Decoder(network, weights, precision="float32", slots=3)
+    np.testing.assert_allclose(_in_busy_batches(exact, text), expected, rtol=2e-4, atol=2e-4)
+    (logits,) = Decoder(network, weights, precision="fp16").step(_rows(text, 0, CONTEXT), logits_rows=[3, CONTEXT - 1])
+    np.testing.assert_allclose(logits, expected[[3, -1]], rtol=2e-2, atol=2e-2)
+    small = Decoder(network, weights)
+    (logits,) = small.step(_rows(text, 0, CONTEXT))
+    assert np.linalg.norm(logits - expected) < 0.03 * np.linalg.norm(expected)
+    assert np.array_equal(_in_busy_batches(small, text), logits)
 
 
-@pytest.mark.filterwarnings("ignore:.*qnnpack")
-def test_without_fbgemm_weights_stay_in_the_precision_that_memory_was_planned_for(monkeypatch):
-    with monkeypatch.context() as arm:
-        arm.setattr(torch.backends.quantized, "engine", "qnnpack")
-        found = find_kernels.__wrapped__("fp16")
-    assert (found.precision, found.tiled) == ("fp16", True)
-    monkeypatch.setattr(decoder, "find_kernels", lambda _precision: found)
-    monkeypatch.setattr(kernels, "_TILE", 2048)
-    held, tiled = [], kernels._tiled
-    monkeypatch.setattr(kernels, "_tiled", lambda *given: held.extend(given[1]) or tiled(*given))
-    network, weights, text, expected = _model("gpt")
-    model = Decoder(network, weights, slots=2)
-    assert {tile.dtype for tile in held} == {torch.float16}
-    (whole,) = model.step(_rows(text, 0, 70) + _rows(text, 0, 3, slot=1))
-    torch.testing.assert_close(whole[:70], expected[:70], rtol=2e-2, atol=2e-2)
-    model.free(0)
-    assert torch.equal(torch.cat([model.step(_rows(text, place, 1))[0] for place in range(70)]), whole[:70])
+@pytest.mark.parametrize(
+    ("name", "precision"),
+    [
+        ("gpt", "int8"),
+        ("llama", "fp16"),
+        ("normalised heads", "float32"),
+        ("window over blocks", "int8"),
+        ("other types", "int8"),
+    ],
+)
+def test_the_fallback_computes_the_same_model_and_is_batch_invariant(name, precision):
+    network, weights, text, _ = _model(name)
+    (expected,) = Decoder(network, weights, precision=precision).step(_rows(text, 0, CONTEXT))
+    fallback = Decoder(network, weights, precision=precision, backend=Backend(target=None))
+    (whole,) = fallback.step(_rows(text, 0, CONTEXT))
+    assert np.linalg.norm(whole - expected) < (2e-3 if precision == "int8" else 1e-5) * np.linalg.norm(expected)
+    assert np.array_equal(_in_busy_batches(fallback, text), whole)
 
 
-def test_the_serving_class_follows_from_what_kernels_compute():
-    half, full = find_kernels("fp16"), find_kernels("float32")
-    assert (half.precision, full.precision) == ("fp16", "float32")
-    assert half.serving_class != full.serving_class
-    assert half == find_kernels.__wrapped__("fp16")
+def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypatch):
+    monkeypatch.setattr(
+        kv_cache_support, "KERNEL_TYPES", kv_cache_support.KERNEL_TYPES - {"swiglu", "broadcast", "linear"}
+    )
+    network, weights, text, expected = _model("llama with a tied head")
+    mixed = Decoder(network, weights, precision="float32")
+    assert {isinstance(program, Program) for program in mixed._whole[1:]} == {True, False}
+    (whole,) = mixed.step(_rows(text, 0, CONTEXT))
+    np.testing.assert_allclose(whole, expected, rtol=2e-4, atol=2e-4)
+    assert np.array_equal(_in_busy_batches(mixed, text), whole)
 
 
-def test_weights_that_fp16_cannot_hold_stay_in_float32():
+def test_the_table_of_types_with_a_kernel_is_complete():
+    assert {*layers._LAYERS, *layers.VIEWS} == kv_cache_support.KERNEL_TYPES
+
+
+@pytest.mark.parametrize("precision", kv_cache_support.SERVING_PRECISIONS)
+@pytest.mark.parametrize("name", ["llama with a tied head", "gpt", "published", "grouped heads"])
+def test_admission_counts_the_bytes_that_the_decoder_has(name, precision, tmp_path):
+    network, weights, _, _ = _model(name)
+    model = Decoder(network, weights, precision=precision, packed=CacheFile(tmp_path / "packed"))
+    others = sum(4 * array.size for key, array in weights.items() if array.ndim == 1 or key.endswith("position.weight"))
+    weight_bytes, position_bytes = serving_bytes(network, precision)
+    assert (tmp_path / "packed").stat().st_size - 64 - 4 + others == weight_bytes
+    assert model.kv_cache._claimed_bytes == 64 * position_bytes
+
+
+def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, caplog):
+    network, weights, text, _ = _model("llama")
+    path, rows, packs = tmp_path / "packed", _rows(text, 0, 9), []
+    (expected,) = Decoder(network, weights).step(rows)
+
+    def packs_again(path=path):
+        packs.clear()
+        assert np.array_equal(
+            Decoder(network, weights, packed=CacheFile(path, ["a", "b"]), on_progress=packs.append).step(rows)[0],
+            expected,
+        )
+        return bool(packs)
+
+    assert [packs_again(), packs_again()] == [True, False]
+    whole = path.read_bytes()
+    for damaged in (b"", whole[:-100], whole + bytes(64), whole[:999] + bytes([whole[999] ^ 1]) + whole[1000:]):
+        path.unlink()
+        path.write_bytes(damaged)
+        assert (packs_again(), path.read_bytes()) == (True, whole)
+    assert packs_again(tmp_path / "no such folder" / "packed")
+    assert "stay in memory" in caplog.text
+
+
+@pytest.mark.parametrize("value", [np.nan, np.inf])
+def test_every_weight_that_is_not_finite_is_an_error(value):
+    network, weights, _, _ = _model("gpt")
+    for key, array in weights.items():
+        broken = array.copy()
+        broken.flat[-1] = value
+        with pytest.raises(ComputeError, match=f"weights of .*{key}.* are not finite"):
+            Decoder(network, weights | {key: broken})
+
+
+def test_weights_beyond_the_range_of_fp16_are_served_in_it():
     network, weights, text, _ = _model("gpt")
     key = next(key for key in weights if key.endswith("weight") and weights[key].shape == (256, 64))
-    weights[key] = weights[key] * 1e6
+    weights = weights | {key: weights[key] * 1e6}
     (exact,) = Decoder(network, weights, precision="float32").step(_rows(text, 0, 9))
     (logits,) = Decoder(network, weights, precision="fp16").step(_rows(text, 0, 9))
-    torch.testing.assert_close(logits, exact, rtol=2e-2, atol=2e-2)
+    np.testing.assert_allclose(logits, exact, rtol=2e-2, atol=2e-2)
 
 
-def test_a_slot_continues_with_the_beginning_of_another():
+@pytest.mark.parametrize(
+    "step",
+    [
+        lambda model: model.step([(2, 0, 1)]),
+        lambda model: model.step([(-1, 0, 1)]),
+        lambda model: model.step([(0, -1, 1)]),
+        lambda model: model.step([(0, 11, 1)]),
+        lambda model: model.step([(0, 10, 1), (0, 12, 1)]),
+        lambda model: model.step([(0, 10, 1), (0, 10, 1)]),
+        lambda model: model.step([(0, 10, 90)]),
+        lambda model: model.step([(0, 10, -1)]),
+        lambda model: model.step([(0, position, 1) for position in range(CONTEXT + 1)]),
+        lambda model: model.step([(1, position, 1) for position in range(CONTEXT)]),
+        lambda model: model.step([(0, 10, 1)], logits_rows=[1]),
+        lambda model: model.step([(0, 10, 1)], logits_rows=[-1]),
+        lambda model: model.step([(0, 10, 1)], entering=[np.zeros((1, 64), np.float32)]),
+        lambda model: model.kv_cache.copy(0, 1, 11),
+        lambda model: model.kv_cache.copy(0, 0, 5),
+        lambda model: model.kv_cache.copy(0, -1, 5),
+        lambda model: model.kv_cache.free(2),
+    ],
+)
+def test_indexes_that_are_out_of_range_are_refused(step):
+    network, weights, text, _ = _model("gpt")
+    model = Decoder(network, weights, slots=2, kv_tokens=3 * 64)
+    model.step(_rows(text, 0, 10))
+    with pytest.raises(ComputeError):
+        step(model)
+
+
+def test_a_slot_continues_with_the_beginning_of_another_and_pages_follow_its_length():
     network, weights, text, _ = _model("llama")
     slots = Decoder(network, weights, slots=2)
+    cache = slots.kv_cache
     (whole,) = slots.step(_rows(text, 0, 140))
-    slots.copy(0, 1, 100)
-    assert slots.length(1) == 100
-    (more,) = slots.step(_rows(text, 100, 40, slot=1))
-    assert torch.equal(more, whole[100:])
+    cache.copy(0, 1, 100)
+    assert (cache.lengths[1], cache.used_pages) == (100, 5)
+    assert np.array_equal(slots.step(_rows(text, 100, 40, slot=1))[0], whole[100:])
+    assert cache.used_pages == 6
     # The rest of a slot is forgotten where another text begins.
-    other = list(reversed(text))
-    slots.step(_rows(other, 100, 10, slot=1))
-    assert slots.length(1) == 110
-    assert torch.equal(slots.step(_rows(text, 100, 40, slot=1))[0], whole[100:])
-    slots.free(1)
-    assert slots.length(1) == 0
+    slots.step(_rows(list(reversed(text)), 100, 10, slot=1))
+    assert (cache.lengths[1], cache.used_pages) == (110, 5)
+    assert np.array_equal(slots.step(_rows(text, 100, 40, slot=1))[0], whole[100:])
+    cache.free(1)
+    assert (cache.lengths[1], cache.used_pages) == (0, 3)
 
 
-def test_parts_of_a_model_compute_what_the_whole_does():
-    network, weights, text, _ = _model("llama")
-    whole = Decoder(network, weights)
-    expected = whole.step(_rows(text, 0, 20), logits_rows=[19])[0]
-    order = [vnode for vnode in network.order if network.vnodes[vnode].node.type != "cost"]
-    cut = order.index(VNodeId("broadcast_2")) if "broadcast_2" in order else len(order) // 2
-    first, last = (Decoder(network, weights, vnodes=part) for part in (order[:cut], order[cut:]))
-    assert first.leaving == last.entering
-    middle = first.step(_rows(text, 0, 20))
-    assert torch.equal(last.step(_rows(text, 0, 20), logits_rows=[19], entering=middle)[0], expected)
+@pytest.mark.parametrize("name", ["llama with a tied head", "other types"])
+def test_parts_of_a_model_compute_what_the_whole_does(name):
+    network, weights, text, _ = _model(name)
+    (expected,) = Decoder(network, weights).step(_rows(text, 0, 20), logits_rows=[19])
+    order = [info.node.id for info in served_vnodes(network, None)]
+    for cut in range(1, len(order)):
+        first, last = (Decoder(network, weights, vnodes=part) for part in (order[:cut], order[cut:]))
+        middle = dict(zip(first.leaving, first.step(_rows(text, 0, 20)), strict=True))
+        assert middle.keys() == set(last.entering)
+        (found,) = last.step(_rows(text, 0, 20), logits_rows=[19], entering=[middle[value] for value in last.entering])
+        assert np.array_equal(found, expected)

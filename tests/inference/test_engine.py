@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
-import torch
 
 from dcnr.config import LIMITS
+from dcnr.errors import ComputeError
 from dcnr.inference.decoder import Decoder
 from dcnr.inference.engine import Engine
 from dcnr.inference.model_runner import ModelRunner
@@ -22,11 +23,11 @@ TEXT = text_of(DEFINITION, 150)
 ASK = Ask(serving="", token="", prompt=tuple(TEXT[:100]), max_tokens=12, sampling=Sampling(seed=3), logprobs=2)
 
 
-def engine(max_num_seqs=4):
+def engine(max_num_seqs=4, pages=40):
     for slot in range(8):
-        DECODER.free(slot)
+        DECODER.kv_cache.free(slot)
     limits = replace(LIMITS, max_num_seqs=max_num_seqs)
-    return Engine(slots=range(8), kv_tokens=40 * 64, context=200, limits=limits)
+    return Engine(slots=range(8), kv_tokens=pages * 64, context=200, limits=limits)
 
 
 def runner(decoder=DECODER):
@@ -37,13 +38,13 @@ def step(engine, decoder=DECODER):
     return engine.step(runner(decoder))[1]
 
 
-def answers(engine, asks):
+def answers(engine, asks, decoder=DECODER):
     """All parts of each answer."""
     for number, ask in enumerate(asks):
         assert engine.add_request(number, ask)
     found = {number: [] for number in range(len(asks))}
     while engine.ready:
-        for number, part in step(engine):
+        for number, part in step(engine, decoder):
             found[number].append(part)
     assert all(parts[-1].finish and not any(part.finish for part in parts[:-1]) for parts in found.values())
     return list(found.values())
@@ -113,11 +114,25 @@ def test_an_answer_without_tokens_is_complete_at_once():
     assert not engine().add_request(1, replace(ASK, max_tokens=0))
 
 
-def test_weights_that_are_no_numbers_are_noticed():
-    from dcnr.errors import ComputeError
+def test_when_the_pages_run_out_sequences_are_preempted_and_give_the_same_outputs(monkeypatch):
+    asks = [
+        replace(ASK, prompt=tuple(TEXT[start : start + 50]), max_tokens=140, prompt_logprobs=start % 2 == 1)
+        for start in range(4)
+    ]
+    small = Decoder(rewritten(analyse(DEFINITION), SERVING), weights_of(DEFINITION), slots=8, kv_tokens=7 * 64)
+    crowded, preempted = engine(pages=7), []
+    preempt = crowded.scheduler._preempt
+    monkeypatch.setattr(crowded.scheduler, "_preempt", lambda seq: (preempted.append(seq), preempt(seq)))
+    for found, expected in zip(answers(crowded, asks, small), answers(engine(), asks), strict=True):
+        assert (tokens(found), scores(found)) == (tokens(expected), scores(expected))
+        assert sum((part.prompt_logprobs for part in found), ()) == sum((part.prompt_logprobs for part in expected), ())
+    assert {seq.logits_from is None for seq in preempted} == {True, False}
 
-    broken = {name: torch.full_like(tensor, float("nan")) for name, tensor in weights_of(DEFINITION).items()}
-    decoder = Decoder(rewritten(analyse(DEFINITION), SERVING), broken, precision="float32", slots=8)
+
+@pytest.mark.parametrize("precision", ["int8", "fp16", "float32"])
+def test_logits_that_overflow_are_an_error(precision):
+    huge = {name: np.float32(1e30) * array for name, array in weights_of(DEFINITION).items()}
+    decoder = Decoder(rewritten(analyse(DEFINITION), SERVING), huge, precision=precision, slots=8)
     one = engine()
     one.add_request(1, ASK)
     with pytest.raises(ComputeError, match="not finite"):

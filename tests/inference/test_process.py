@@ -1,15 +1,17 @@
 """The process that answers: how much it computes at a time, and what it does if another part of its model is lost."""
 
+from dataclasses import replace
 from itertools import pairwise
 from queue import Empty
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
-import torch
 
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
 from dcnr.inference import loop
+from dcnr.inference.compiler import Backend
 from dcnr.inference.model_runner import ModelRunner
 from dcnr.inference.pipes import Pipes
 from dcnr.inference.stage_messages import pack_sampled, unpack_batch
@@ -17,6 +19,7 @@ from dcnr.protocol.messages import Ask, Sampling
 from dcnr.roles import serving
 from dcnr.runtime import frames
 from dcnr.transport.grpc.codec import to_proto
+from dcnr.transport.grpc.generated.messages_pb2 import Answered
 
 VOCABULARY = 90
 
@@ -29,7 +32,7 @@ class Process:
     """Its time passes when it computes, waits, or gets something from another part."""
 
     context, position_bytes = 2000, 1
-    kernels = SimpleNamespace(serving_class="c")
+    backend, kv_cache = Backend(target=None), SimpleNamespace(free=lambda slot: None)
 
     def __init__(self, monkeypatch, rows_per_s, parts=1):
         self.now, self.rows_per_s, self.parts = 0.0, rows_per_s, parts
@@ -55,10 +58,7 @@ class Process:
     def step(self, rows, logits_rows=None, entering=()):
         self.steps.append(len(rows))
         self.now += len(rows) / self.rows_per_s
-        return (torch.zeros(len(rows if self.leaving else logits_rows or ()), VOCABULARY),)
-
-    def free(self, slot):
-        pass
+        return (np.zeros((len(rows if self.leaving else logits_rows or ()), VOCABULARY), np.float32),)
 
     # --- inbox ---
 
@@ -100,6 +100,21 @@ def test_a_slow_machine_gives_signs_of_life_while_it_reads_a_prompt(monkeypatch,
     assert max(process.steps) == pytest.approx(most, abs=1)
     assert max(process.steps) / rows_per_s < LIMITS.response_silence_s - LIMITS.response_keepalive_s
     assert sum(process.steps) > 1000
+
+
+@pytest.mark.parametrize(("rows_per_s", "sizes"), [(10.0, [1] * 20), (150.0, [1, 8, 8, 3])])
+def test_fast_tokens_are_sent_together_but_the_first_at_once(monkeypatch, rows_per_s, sizes):
+    chunks = []
+
+    class Listening(Process):
+        def write(self, data):
+            if frames.unpack(data[: frames.HEAD_BYTES])[0] == frames.DATA:
+                chunks.append(Answered.FromString(data[frames.HEAD_BYTES :]))
+
+    with pytest.raises(Over):
+        Listening(monkeypatch, rows_per_s).run(replace(ask(3, 20), logprobs=1))
+    assert [len(chunk.tokens) for chunk in chunks] == [len(chunk.logprobs) for chunk in chunks] == sizes
+    assert [chunk.finish for chunk in chunks] == [""] * (len(sizes) - 1) + ["length"]
 
 
 def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):

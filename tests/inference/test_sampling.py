@@ -2,19 +2,41 @@
 
 import math
 from collections import Counter
+from dataclasses import replace
 
+import numpy as np
 import pytest
 import torch
 
 from dcnr.errors import ComputeError
-from dcnr.inference.sampler import LOGPROB_LEAST, Sampler, draw, logprobs
+from dcnr.inference.compiler import Backend
+from dcnr.inference.kernels.target import find_target
+from dcnr.inference.sampler import LOGPROB_LEAST, TokenQuery, penalized, process_logits
+from dcnr.protocol.inference import Sampling
 
 SIZE = 1000
 LOGITS = torch.randn(SIZE, generator=torch.Generator().manual_seed(3)) * 2
 
 
+BACKEND = Backend(target=find_target())
+
+
+def query(prompt=(), answer=(), **settings):
+    return TokenQuery(position=0, known=-1, logprobs=-1, sampling=Sampling(**settings), prompt=prompt, answer=answer)
+
+
+def draw(logits, queries, positions, vocabulary, backend=BACKEND):
+    queries = [replace(one, position=position) for one, position in zip(queries, positions, strict=True)]
+    return [token for token, _ in process_logits(logits.numpy(), queries, vocabulary, backend)]
+
+
+def logprobs(logits, tokens, top, vocabulary, backend=BACKEND):
+    queries = [replace(query(), known=token, logprobs=top) for token in tokens]
+    return [score for _, score in process_logits(logits.numpy(), queries, vocabulary, backend)]
+
+
 def _drawn(count=400, logits=LOGITS, vocabulary=SIZE, **settings):
-    samplers = [Sampler(seed=seed, **settings) for seed in range(count)]
+    samplers = [query(seed=seed, **settings) for seed in range(count)]
     return draw(logits.expand(count, -1), samplers, [7] * count, vocabulary)
 
 
@@ -70,18 +92,37 @@ def test_penalties():
     logits = torch.tensor([[3.0, 2.9, -1.0, 1.0]])
 
     def best(**settings):
-        return draw(logits, [Sampler(temperature=0.0, **settings)], [0], 4)[0]
+        return draw(logits, [query(temperature=0.0, **settings)], [0], 4)[0]
 
     assert best(repetition_penalty=1.2, prompt=[0]) == 1
     assert best(presence_penalty=0.5, prompt=[0]) == 0
     assert best(presence_penalty=0.5, answer=[0]) == 1
     assert best(frequency_penalty=0.06, answer=[0]) == 0
     assert best(frequency_penalty=0.06, answer=[0, 0]) == 1
-    changed = Sampler(repetition_penalty=2.0, prompt=[0, 2]).penalise(logits[0])
+    changed = penalized(logits[0].numpy(), query(repetition_penalty=2.0, prompt=[0, 2, 0]))
     assert changed.tolist() == pytest.approx([1.5, 2.9, -2.0, 1.0])
-    sampler = Sampler(temperature=0.0, presence_penalty=0.5)
-    sampler.add(0)
-    assert draw(logits, [sampler], [0], 4) == [1]
+    assert best(repetition_penalty=1.2, presence_penalty=0.5, prompt=[9], answer=[9]) == 0, "beyond the vocabulary"
+
+
+def test_equal_logits_are_ranked_by_token_id():
+    logits = torch.zeros(5000)
+    logits[[4000, 70, 4999]] = 1.0
+    assert logprobs(logits[None], [0], 5, 5000)[0].top_tokens == (70, 4000, 4999, 0, 1)
+    assert set(_drawn(200, logits, 5000, top_k=4)) == {70, 4000, 4999, 0}
+
+
+def test_every_token_of_a_flat_distribution_is_drawn_alike():
+    counts = np.bincount(_drawn(6000, torch.zeros(150), 150))
+    assert len(counts) == 150
+    assert ((counts - 40) ** 2 / 40).sum() < 220, "chi-squared with 149 degrees of freedom"
+
+
+def test_the_fallback_samples_from_the_same_distribution():
+    queries, rows = (
+        [query(seed=seed, temperature=0.8, top_p=(1.0, 0.9)[seed % 2]) for seed in range(50)],
+        LOGITS.expand(50, -1),
+    )
+    assert draw(rows, queries, [3] * 50, SIZE, Backend(target=None)) == draw(rows, queries, [3] * 50, SIZE)
 
 
 def test_a_token_depends_on_its_own_row_alone():
@@ -94,7 +135,7 @@ def test_a_token_depends_on_its_own_row_alone():
         {"presence_penalty": 1.0, "answer": [4, 5]},
     ] * 3
     rows = torch.randn(len(settings), SIZE, generator=torch.Generator().manual_seed(4))
-    samplers = [Sampler(seed=seed, **chosen) for seed, chosen in enumerate(settings)]
+    samplers = [query(seed=seed, **chosen) for seed, chosen in enumerate(settings)]
     together = draw(rows, samplers, list(range(len(settings))), SIZE)
     assert together == [draw(rows[i : i + 1], [samplers[i]], [i], SIZE)[0] for i in range(len(settings))]
     assert logprobs(rows, together, 3, SIZE) == [
@@ -121,14 +162,17 @@ def test_logprobs_are_those_of_the_unchanged_logits():
     assert impossible.logprob == -9999.0
 
 
-def test_logits_that_are_no_numbers_are_an_error():
+@pytest.mark.parametrize("row", [[0.0, math.nan, 1.0], [0.0, math.inf, 1.0], [-math.inf] * 3])
+def test_logits_that_are_not_finite_are_an_error(row):
     with pytest.raises(ComputeError, match="not finite"):
-        draw(torch.full((1, 4), math.nan), [Sampler()], [0], 4)
+        draw(torch.tensor([row]), [query()], [0], 3)
+    with pytest.raises(ComputeError, match="not finite"):
+        logprobs(torch.tensor([row]), [0], 0, 3)
 
 
 def test_the_lowest_temperatures_take_the_most_probable_token():
     logits = torch.tensor([[0.0, 3.0, 1.0]])
-    assert draw(logits, [Sampler(temperature=1e-60, seed=1)], [5], 3) == [1]
+    assert draw(logits, [query(temperature=1e-60, seed=1)], [5], 3) == [1]
 
 
 def test_a_token_that_the_model_cannot_write_is_impossible():

@@ -36,7 +36,7 @@ class Model:
             mixed_token_budget=mixed_token_budget,
         )
         self.caches = [[] for _ in range(slots)]
-        self.computed = 0
+        self.computed, self.logits = 0, set()
 
     def step(self):
         """What is complete, and why; ``None`` = there was nothing to do."""
@@ -51,10 +51,12 @@ class Model:
         for slot, position, token in step.rows:
             assert position <= len(self.caches[slot]), "a position was left out"
             self.caches[slot] = [*self.caches[slot][:position], token]
-        assert sum(-(-(len(cache) + len(cache) // 8) // BLOCK) for cache in self.caches) <= self.blocks
+        assert sum(-(-len(cache) // BLOCK) for cache in self.caches) <= self.blocks
         self.computed += len(step.rows)
         drawn = []
         for row, answer, position in step.logits:
+            assert (answer, position) not in self.logits, "logits are given out once, also after a preemption"
+            self.logits.add((answer, position))
             slot, place, token = step.rows[row]
             assert (place, token) == (position, answer.token_ids[position])
             if position + 1 == len(answer.token_ids):
@@ -83,8 +85,8 @@ QUESTIONS = st.lists(
 """Begins with these tokens, which are repeated up to this length; tokens of the answer; scored; steps until the next one; cancelled then."""
 
 
-@settings(max_examples=60)
-@given(QUESTIONS, st.integers(17, 60))
+@settings(max_examples=150)
+@given(QUESTIONS, st.integers(13, 30))
 def test_every_answer_is_that_of_the_model_alone(questions, blocks):
     model = Model(blocks=blocks)
     asked, finished = [], {}
@@ -157,8 +159,20 @@ def test_nobody_waits_for_a_long_prompt():
 
 def test_a_large_answer_is_not_overtaken_while_it_waits_for_memory():
     model = Model(blocks=20)
-    model.scheduler.add([0], 100)
-    large, small = model.scheduler.add([1], 120), model.scheduler.add([2], 3)
+    model.scheduler.add([0] * 90, 100)
+    large, small = model.scheduler.add([1] * 110, 120), model.scheduler.add([2], 3)
     done = list(model.finish())
     assert done.index(small) > 0
     assert large in done
+
+
+def test_the_newest_sequence_is_preempted_when_the_blocks_run_out():
+    model = Model(blocks=10)
+    old, new = (model.scheduler.add([token], 80) for token in (0, 1))
+    model.step()
+    assert list(model.scheduler.running) == [old, new], "memory for the maximum length is not reserved"
+    while not model.scheduler.waiting:
+        model.step()
+    assert (list(model.scheduler.running), list(model.scheduler.waiting), len(new.token_ids)) == ([old], [new], 41)
+    assert list(model.finish()) == [old, new]
+    assert all(token == following(new.token_ids[:at]) for at, token in enumerate(new.token_ids) if at)

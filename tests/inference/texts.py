@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import numpy as np
 import torch
-from torch import Tensor
 
 from dcnr.compute.module import to_torch
 from dcnr.model.graph import Definition
@@ -21,8 +21,8 @@ def module_of(definition: Definition) -> torch.nn.Module:
     return module
 
 
-def weights_of(definition: Definition) -> dict[str, Tensor]:
-    return {name: tensor.detach() for name, tensor in module_of(definition).state_dict().items()}
+def weights_of(definition: Definition) -> dict[str, np.ndarray]:
+    return {name: tensor.detach().float().numpy() for name, tensor in module_of(definition).state_dict().items()}
 
 
 def text_of(definition: Definition, length: int) -> list[int]:

@@ -43,9 +43,10 @@ def test_models_without_tokens_are_refused():
 
 
 def test_memory_follows_from_precision_and_heads():
-    network = analyse(llama(layers=2, dim=8, heads=2, vocab=90, context=4, tied=True).definition())
-    half, position = serving_bytes(network, "fp16")
-    # The head has a copy of the table.
-    assert half == 2 * (network.parameter_count + 90 * 8)
-    assert position == 2 * 8 * 1 * 4, "layers, a key and a value, heads of these, and their size"
-    assert serving_bytes(network, "float32") == (2 * half, position)
+    network = analyse(llama(layers=2, dim=768, heads=12, kv_heads=4, vocab=9000, context=4, tied=True).definition())
+    for precision, size, cached in (("int8", 1, 2), ("fp16", 2, 4), ("float32", 4, 4)):
+        weights, position = serving_bytes(network, precision)
+        assert size + 1 / 16 < weights / network.parameter_count < size + 0.08, "the head shares the table"
+        assert position == 2 * 2 * 4 * (64 * cached + 4), (
+            "layers, a key and a value, heads of these, their size and scale"
+        )

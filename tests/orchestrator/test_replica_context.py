@@ -19,7 +19,7 @@ from tests.pnode.test_servings import MODEL, states
 POSITIONS = 131_072
 _LONG = analyse(llama(layers=4, dim=8, heads=2, vocab=90, context=POSITIONS).definition())
 NETWORK = analyse(with_context(_LONG, 128).definition)
-NEEDS = memory(NETWORK, "fp16", LIMITS)
+NEEDS = memory(NETWORK, "int8", LIMITS)
 LEAST = NEEDS.fixed + NEEDS.least
 OLD = tuple(name for name in FEATURES if name != LONG_CONTEXT)
 
@@ -31,14 +31,14 @@ def contexts(bench: Bench) -> dict[str, int]:
 def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
     def admitted(memory_bytes: int, context: int = POSITIONS) -> int:
         lab = Lab(memory_bytes=memory_bytes).link()
-        lab.deliver(replace(MODEL, definition=canonical_json(NETWORK.definition), context=context))
+        lab.deliver(replace(MODEL, definition=canonical_json(NETWORK.definition), context=context, precision="int8"))
         (serve,), state = lab.take(Serve), states(lab)["one"]
         assert serve.context == state.context
-        assert 2 * state.context * NEEDS.position < serve.cache_bytes < state.reserved_bytes <= memory_bytes
+        assert 2 * state.context * NEEDS.position <= serve.cache_bytes < state.reserved_bytes <= memory_bytes
         return state.context
 
     assert admitted(LEAST) == 128
-    assert 4000 < admitted(LEAST + 20_000 * NEEDS.position) < 5000
+    assert admitted(LEAST + 20_000 * NEEDS.position) == 5120  # Half of the least and of half of the rest, in pages.
     assert admitted(1 << 30) == POSITIONS
     assert admitted(1 << 30, context=0) == 128, "the clients of an older orchestrator send no more"
 
@@ -77,7 +77,7 @@ def test_a_split_model_has_the_context_that_all_its_stages_allow() -> None:
         network = analyse(
             with_context(analyse(llama(layers=4, dim=256, heads=2, vocab=90, context=4096).definition()), 16).definition
         )
-        bench, whole = Bench(network=network), memory(network, "fp16", LIMITS)
+        bench, whole = Bench(network=network), memory(network, "int8", LIMITS)
         size = whole.fixed + whole.least - 1
         bench.join("a", memory_bytes=size)
         bench.join("b", memory_bytes=size, **second)

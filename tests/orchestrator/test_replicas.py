@@ -37,7 +37,7 @@ from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Author, SessionState
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.session.recipe import FEATURES, INT8, Recipe
 from dcnr.session.release import weights_key
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
@@ -215,6 +215,43 @@ def test_the_fastest_pnode_with_room_answers() -> None:
     (replica,) = bench.told[1].replicas
     assert (replica.token, replica.tokens_per_s, replica.addresses) == (message.token, 33.0, ("fast:1",))
     assert bench.told[1].context == 40
+
+
+OLDER = tuple(feature for feature in FEATURES if feature != INT8)
+
+
+def precisions(bench: Bench) -> dict[str, list[str]]:
+    return {peer: [message.precision for message in bench.asked[PeerId(peer)].values()] for peer in bench.serving()}
+
+
+@pytest.mark.parametrize("released", [False, True])
+def test_older_pnodes_serve_in_fp16_until_a_pnode_with_room_offers_int8(released: bool) -> None:
+    bench = Bench(released=released)
+    old = bench.join("old", 99.0, features=OLDER)
+    bench.join("small", memory_bytes=1 << 20)
+    bench.follow()
+    bench.report(old)
+    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"]}, ["old"])
+    new = bench.join("new", 1.0)
+    bench.wait(10, lambda: bench.report(old))
+    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"], "new": ["int8"]}, ["old"])
+    bench.report(new)
+    assert (precisions(bench), bench.ready()) == ({"new": ["int8"]}, ["new"])
+    bench.lose(new)
+    bench.wait(10)
+    bench.report(old)
+    assert (precisions(bench), bench.ready()) == ({"old": ["fp16"]}, ["old"])
+
+
+def test_a_precision_that_was_asked_for_is_never_replaced() -> None:
+    bench = Bench()
+    bench.join("old", features=OLDER)
+    bench.follow(precision="int8")
+    assert bench.serving() == []
+    assert "too old to serve int8 weights" in bench.told[1].reason
+    bench.join("new", 99.0)
+    bench.follow(2, precision="fp16")
+    assert "fp16" in [precision for each in precisions(bench).values() for precision in each]
 
 
 def test_an_order_is_repeated_until_it_arrives_and_while_it_is_needed() -> None:
@@ -694,7 +731,7 @@ def test_a_pnode_with_a_slow_line_does_not_answer() -> None:
 def test_a_model_is_split_between_pnodes_that_are_near_each_other() -> None:
     network = analyse(gpt(layers=4, dim=8, heads=2, vocab=90, context=40).definition())
     bench = Bench(network=network)
-    whole = memory(network, "fp16", LIMITS)
+    whole = memory(network, "int8", LIMITS)
     for name in "abcd":
         peer = bench.join(name, memory_bytes=whole.fixed + whole.least - 1)
         bench.effects.nodes[peer].latency_s = 0.05
@@ -706,7 +743,7 @@ def test_a_model_is_split_between_pnodes_that_are_near_each_other() -> None:
 def test_a_model_that_fits_on_no_pnode_is_split() -> None:
     network = analyse(gpt(layers=4, dim=8, heads=2, vocab=90, context=40).definition())
     bench = Bench(network=network)
-    whole = memory(network, "fp16", LIMITS)
+    whole = memory(network, "int8", LIMITS)
     size = whole.fixed + whole.least - 1
     for name in "abc":
         bench.join(name, memory_bytes=size)
@@ -720,7 +757,7 @@ def test_a_model_that_fits_on_no_pnode_is_split() -> None:
     states = {state.vnode for order in orders.values() for state in order.states}
     assert states == {vnode for vnode, info in network.vnodes.items() if info.parameters}
     for number, peer in enumerate((first, second)):
-        part = memory(network, "fp16", LIMITS, order.parts[number].vnodes, order.positions)
+        part = memory(network, "int8", LIMITS, order.parts[number].vnodes, order.positions)
         assert part.fixed + part.least <= size
         assert bench.ready() == []
         bench.report(peer)

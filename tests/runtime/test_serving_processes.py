@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
+import torch
 
 from dcnr.compute.state_object import StateObject
 from dcnr.config import LIMITS
@@ -21,7 +22,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.runtime.forks import FORK_SERVERS, PNODE
+from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.runtime.keys import verify
 from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -88,7 +89,7 @@ def home(tmp_path):
 @pytest.fixture
 def start(tmp_path):
     with open(tmp_path / "log", "w") as log:
-        yield partial(FORK_SERVERS.popen, PROGRAM, ["1"], dict(os.environ), log, PNODE)
+        yield partial(FORK_SERVERS.popen, PROGRAM, ["1"], dict(os.environ), log, None)
 
 
 def model_of(store, parts=()):
@@ -96,7 +97,7 @@ def model_of(store, parts=()):
     network, weights, states = analyse(DEFINITION), weights_of(DEFINITION), []
     for vnode, info in network.vnodes.items():
         if info.parameters:
-            tensors = {f"param.{spec.name}": weights[f"{vnode}.{spec.name}"] for spec in info.parameters}
+            tensors = {f"param.{spec.name}": torch.tensor(weights[f"{vnode}.{spec.name}"]) for spec in info.parameters}
             sha256, size = store.put(tensors)
             states.append(m.StateRef(vnode=vnode, sha256=sha256, size_bytes=size, token=""))
     return m.ServeModel(
@@ -136,7 +137,7 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     # Clients wait as long as there is progress: while the files arrive, and while the process prepares them.
     progress = [told.progress for told in served.states if told.state == "loading"]
     assert progress == sorted(progress)
-    assert len(set(progress) - {0.0}) == 2 * len(effect.model.states)
+    assert len(set(progress) - {0.0}) == len(effect.model.states) + 9  # Each file, and each matrix.
     assert ready.tokens_per_s > 0
     assert len(ready.serving_class) > 5
     together = await asyncio.gather(*(answer(servings, ask) for ask in questions))

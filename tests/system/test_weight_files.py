@@ -37,6 +37,26 @@ def test_the_least_recently_used_objects_that_are_not_in_use_make_room(files: We
     assert files.reserve({}, (A,)) == ((A,), "")
 
 
+def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, tmp_path: Path) -> None:
+    packed, abandoned = tmp_path / "cache" / f"{D}.packed", tmp_path / "cache" / ".b.packed.0123abcd"
+    for file in (packed, abandoned):
+        file.write_bytes(f"{C}.safetensors\n".encode().ljust(1000))
+        os.utime(file, (1.5, 1.5))
+    files.limit_bytes = 3000
+    assert (files.reserve({}, ()), packed.exists(), abandoned.exists()) == (((B, C), ""), True, False)
+    files.limit_bytes = 1000
+    assert (files.reserve({}, ()), packed.exists()) == (((C,), ""), False)
+
+
+def test_packed_weights_are_deleted_with_a_file_that_they_were_made_from(files: WeightFiles, tmp_path: Path) -> None:
+    lines = {A: f"{A}.safetensors", B: f"{A}.safetensors {B}.safetensors", C: "damaged \0 \xff" * 1000}
+    for name, line in lines.items():
+        (tmp_path / "cache" / f"{name}.packed").write_text(f"{line}\nweights")
+    files.path(B).unlink()
+    files.drop_orphans()
+    assert [file.stem for file in tmp_path.glob("cache/*.packed")] == [A]
+
+
 def test_a_full_disk_evicts_and_then_says_what_is_missing(files: WeightFiles, tmp_path: Path) -> None:
     objects, problem = files.reserve({D: 2 * shutil.disk_usage(tmp_path).total}, (A,))
     assert objects == (A,)

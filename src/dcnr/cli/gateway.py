@@ -103,16 +103,22 @@ def gateway(
     ] = "",
     allow_origin: AllowOriginOption = "",
     serve_precision: Annotated[
-        str, typer.Option(help="Precision of the served weights: fp16, or float32, which is slower.")
-    ] = "fp16",
+        str,
+        typer.Option(
+            help="Precision of the served weights: int8 (the default), or fp16 or float32, which are more exact and slower.",
+            show_default=False,
+        ),
+    ] = "",
     home: Annotated[
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,
 ) -> None:
     """Serve the OpenAI-compatible API and the dashboard."""
     listen, origins = parse_listen(listen), parse_origins(allow_origin)
-    if serve_precision not in ("fp16", "float32"):
-        raise UsageError(f"--serve-precision {serve_precision}: expected fp16 or float32")
+    from dcnr.model.kv_cache_support import SERVING_PRECISIONS
+
+    if serve_precision not in ("", *SERVING_PRECISIONS):
+        raise UsageError(f"--serve-precision {serve_precision}: expected int8, fp16 or float32")
     folder = home or state_folder() / "gateway"
     file = api_key_file or (None if is_local(listen) else folder / KEYS)
     network_address = find_network(network)

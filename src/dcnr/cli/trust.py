@@ -346,7 +346,7 @@ def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> d
             return {"result": WRONG if wrong else NOT_WRONG, "differences": wrong[:1]}
     return _not_compared(
         f"the response was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "
-        "with the same processor and torch"
+        "with the same version of DCNR and, if the model runs in torch, the same processor and torch"
     )
 
 

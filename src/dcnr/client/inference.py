@@ -67,8 +67,9 @@ class Answers:
     """Streams completions from the replicas of one model. Use it as an asynchronous context manager; while idle, it costs nothing."""
 
     def __init__(self, client: InferenceRequests, target: str, precision: str = "", replicas: int = 0) -> None:
-        """``target``: a release, ``current``, a session, ``SESSION@STEP`` or a model. ``precision``: of the weights, ``fp16`` or
-        ``float32``. ``replicas``: for a batch job, the number of PNodes to spread the requests over; they unload the model afterwards."""
+        """``target``: a release, ``current``, a session, ``SESSION@STEP`` or a model. ``precision``: of the weights, ``int8``,
+        ``fp16`` or ``float32``; '' = the network's default. ``replicas``: for a batch job, the number of PNodes to spread the requests over;
+        they unload the model afterwards."""
         self._client, self._target, self._batch_job = client, target, replicas > 0
         self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}

@@ -16,7 +16,7 @@ from torch.nn import functional
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.philox import dropout_mask, fixed_pattern
-from dcnr.model.node_type import HEAD_CHUNK, Call, Library, Settings, compute_dtype
+from dcnr.model.node_type import HEAD_CHUNK, LLAMA3_TURNS, YARN_TURNS, Call, Library, Settings, compute_dtype
 from dcnr.model.types import CATALOGUE
 
 
@@ -115,11 +115,6 @@ def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:
 # --- rotary position embeddings (RoPE) ---------------------------------------------------------------------
 
 
-_LLAMA3_TURNS: Final = (1.0, 4.0)
-_YARN_TURNS: Final = (1.0, 32.0)
-"""Bounds of RoPE scaling in all published models: frequencies with fewer turns in the original context are low, with more are high."""
-
-
 @functools.lru_cache(maxsize=32)
 def angles(
     length: int, size: int, theta: float, scaling: float, rope_type: str, original_len: int, dtype: torch.dtype
@@ -140,12 +135,12 @@ def angles(
 def _fast(speeds: Tensor, size: int, theta: float, rope_type: str, original_len: int) -> Tensor:
     """Returns the ramp of Llama 3 or YaRN scaling: 1 for high frequencies, 0 for low ones, and interpolated in between."""
     if rope_type == "llama3":
-        least, most = _LLAMA3_TURNS
+        least, most = LLAMA3_TURNS
         turns = speeds * (original_len / (2.0 * math.pi))
         return ((turns - least) / (most - least)).clamp(0.0, 1.0)
     # Yarn goes by the index of the rotation. Limits and rounding are those of transformers, also where they are odd.
     last, first = (
-        size * math.log(original_len / (turns * 2.0 * math.pi)) / (2.0 * math.log(theta)) for turns in _YARN_TURNS
+        size * math.log(original_len / (turns * 2.0 * math.pi)) / (2.0 * math.log(theta)) for turns in YARN_TURNS
     )
     begin, end = max(math.floor(first), 0), min(math.ceil(last), size - 1)
     width = end - begin or 0.001

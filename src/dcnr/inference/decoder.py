@@ -2,209 +2,217 @@
 
 from __future__ import annotations
 
+import itertools
+import math
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-import torch
-from torch import Tensor
+import numpy as np
 
+from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.inference import kernels
-from dcnr.inference.attention import Span
-from dcnr.inference.kv_cache import BLOCK, KVCache
-from dcnr.inference.layers import IDENTITY, Compiler
-from dcnr.inference.serving_class import find_kernels
+from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Operation, Weights
+from dcnr.inference.kernels.attention import PAGE
+from dcnr.inference.kernels.binding import Call, NDArray, aligned
+from dcnr.inference.kernels.program import Program
+from dcnr.inference.kernels.target import find_target
+from dcnr.inference.kv_cache import KVCache, Row
+from dcnr.inference.layers import VIEWS, add_layer
+from dcnr.inference.packing import CacheFile, Parameter, load_matrices
 from dcnr.model.inference_memory import max_context
-from dcnr.model.kv_cache_support import ATTENTION, why_no_kv_cache
-from dcnr.model.network import Network
+from dcnr.model.kv_cache_support import ATTENTION, MATRICES, has_kernel, serving_bytes, why_no_kv_cache
+from dcnr.model.network import Network, VNodeInfo
 
-Row = tuple[int, int, int]
-"""One token of a batch: KV cache slot, position in the sequence, token id."""
 Value = tuple[VNodeId, int]
 """An activation, identified by its VNode and output slot."""
+
+
+def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:
+    """The VNodes that the logits depend on, in order. ``vnodes``: those of a pipeline stage; ``None`` = all."""
+    needed = network.upstream([network.results[0].node_id])
+    own = needed if vnodes is None else needed.intersection(vnodes)
+    return [network.vnodes[vnode] for vnode in network.order if vnode in own]
 
 
 class Decoder:
     """A model compiled for inference, with its KV cache. Prefill, decode and recomputation after a failover are all the same :meth:`step`.
 
     It is batch-invariant: a token's bits depend only on the tokens before it, not on the rest of the batch or on earlier steps. It is not
-    thread-safe. Call :func:`dcnr.compute.environment.prepare` first.
+    thread-safe. If a VNode runs in torch, call :func:`dcnr.compute.environment.prepare` first.
     """
 
     def __init__(
         self,
         network: Network,
-        weights: Mapping[str, Tensor],
+        weights: Mapping[str, Parameter],
         *,
         vnodes: Collection[VNodeId] | None = None,
-        precision: str = "fp16",
+        precision: str = "int8",
+        backend: Backend | None = None,
         slots: int = 16,
+        kv_tokens: int | None = None,
+        packed: CacheFile | None = None,
+        on_progress: Callable[[float], None] = lambda share: None,
     ) -> None:
         """``network``: the serving form (:data:`dcnr.model.rewrite.SERVING`) of a model that supports a KV cache. ``weights``: by ``<node
-        id>.<name>``; each is read once or twice and not kept, so a mapping that reads from a file saves memory. ``vnodes``: those of this
-        pipeline stage; ``None`` = all. ``precision``: of the weights, ``fp16`` or ``float32``."""
+        id>.<name>``; they are read in parts and not kept. ``vnodes``: those of this pipeline stage; ``None`` = all. ``backend``: by default
+        this CPU's kernels in one thread. ``kv_tokens``: the KV cache's capacity; by default all slots may be full. ``packed``: the file in
+        which the packed matrices are cached. Raises :class:`ComputeError` if weights are not finite."""
         assert not why_no_kv_cache(network), "the caller has checked this"
-        self.kernels = find_kernels(precision)
-        result = network.results[0]
-        needed = network.upstream([result.node_id])
-        own = needed if vnodes is None else needed.intersection(vnodes)
+        self.backend = backend or Backend(target=find_target())
         self.context = max_context(network)
         """Maximum sequence length in tokens."""
-        compiler = Compiler(network=network, weights=weights, kernels=self.kernels, context=self.context)
-        edges = network.definition.edges
-        aliases: dict[Value, Value] = {}
-        calls: list[tuple[Callable[..., Tensor], tuple[Value | None, ...], Value]] = []
-        last_attention = 0
-        entering: dict[Value, None] = {}
-        leaving: dict[Value, None] = {}
-        with torch.inference_mode():
-            for vnode in network.order:
-                if vnode not in own:
-                    continue
-                info = network.vnodes[vnode]
-                sources: list[Value | None] = []
-                for index in info.in_edges:
-                    if index is None:
-                        sources.append(None)
-                        continue
-                    source = (edges[index].source, edges[index].source_slot)
-                    if source[0] not in own:
-                        entering[source] = None
-                    sources.append(aliases.get(source, source))
-                if info.node.type in IDENTITY:
-                    assert sources[0] is not None
-                    aliases |= {(vnode, slot): sources[0] for slot in range(len(info.outputs))}
-                else:
-                    calls.append((compiler.call(vnode), tuple(sources), (vnode, 0)))
-                if info.node.type in ATTENTION:
-                    last_attention = len(calls)
-                for slot, readers in enumerate(info.out_edges):
-                    if any(edges[edge].target in needed and edges[edge].target not in own for edge in readers):
-                        leaving[vnode, slot] = None
-        self.entering, self.leaving = tuple(entering), tuple(leaving)
-        """The activations that this pipeline stage gets from earlier stages, and gives to later ones."""
-        results = self.leaving or ((result.node_id, result.slot_id),)
-        self._allocate_registers(calls, last_attention, [aliases.get(value, value) for value in results])
-        self._logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[1:]
-        self._positions, self._workspaces = compiler.positions, tuple(compiler.workspaces.values())
-        self._rotations = tuple(compiler.rotations.values())
-        self._kv_cache = KVCache([(count, *sizes) for sizes, count in compiler.kinds.items()], slots)
-
-    def _allocate_registers(
-        self,
-        calls: Sequence[tuple[Callable[..., Tensor], tuple[Value | None, ...], Value]],
-        last_attention: int,
-        results: Sequence[Value],
-    ) -> None:
-        """Assigns each activation an index in the step's list of tensors (a register), reused after its last use. 0 holds the tokens."""
-        last: dict[Value, int] = dict.fromkeys(results, len(calls))
-        for index in reversed(range(len(calls))):
-            for source in calls[index][1]:
-                if source is not None:
-                    last.setdefault(source, index)
-        register: dict[Value | None, int] = {None: 0}
-        for value in self.entering:
-            register[value] = len(register)
-        free: list[int] = []
-        count = len(register)
-        assigned = []
-        self._live_registers: tuple[int, ...] = tuple(register.values())
-        for index, (call, sources, value) in enumerate(calls):
-            taken = tuple(register[source] for source in sources)
-            free += sorted({register[source] for source in sources if source is not None and last[source] == index})
-            if not free:
-                free.append(count)
-                count += 1
-            register[value] = free.pop()
-            assigned.append((call, taken, register[value]))
-            if index + 1 == last_attention:
-                self._live_registers = (
-                    0,
-                    *(register[value] for value in register if value is not None and last.get(value, 0) > index),
-                )
-        self._registers = count
-        self._calls_all_rows, self._calls_logits_rows = (
-            tuple(assigned[:last_attention]),
-            tuple(assigned[last_attention:]),
+        infos, found = served_vnodes(network, vnodes), Weights(network, weights)
+        self.position_bytes = serving_bytes(network, precision, [info.node.id for info in infos])[1]
+        """Bytes of KV cache per token."""
+        tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
+        self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
+        names = [(info, names) for info in infos if has_kernel(info) for names in MATRICES.get(info.node.type, ())]
+        keys = filter(None, (found.keys(info, *each) for info, each in names))
+        sources = {" ".join(parts): [weights[key] for key in parts] for parts in keys}
+        compiler = Compiler(
+            backend=self.backend,
+            precision=precision,
+            weights=found,
+            matrices=load_matrices(sources, precision, packed, on_progress),
+            kv_cache=self.kv_cache,
+            context=self.context,
         )
-        """The layers up to the last attention, which run for all rows, and the later ones, which only run for rows whose logits are needed."""
-        self._results = tuple(register[value] for value in results)
+        self._places, self._tokens = compiler.places, np.zeros(MAX_TOKENS, np.int64)
+        self._build(network, infos, compiler)
+        self._turns = tuple(compiler.turns.values())
 
-    # --- slots -----------------------------------------------------------------------------------------------
+    def _build(self, network: Network, infos: Sequence[VNodeInfo], compiler: Compiler) -> None:
+        edges, result = network.definition.edges, network.results[0]
+        own, needed = {info.node.id for info in infos}, network.upstream([result.node_id])
+        sources = {
+            info.node.id: [None if at is None else (edges[at].source, edges[at].source_slot) for at in info.in_edges]
+            for info in infos
+        }
+        read = [source for each in sources.values() for source in each if source is not None]
+        self.entering = tuple(dict.fromkeys(source for source in read if source[0] not in own))
+        """The activations that this pipeline stage gets from earlier stages."""
+        self.leaving = tuple(
+            (info.node.id, slot)
+            for info in infos
+            for slot, readers in enumerate(info.out_edges)
+            if any(edges[edge].target in needed and edges[edge].target not in own for edge in readers)
+        )
+        """The activations that this pipeline stage gives to later ones."""
+        results = self.leaving or ((result.node_id, result.slot_id),)
+        buffers = _Buffers(network, Counter((*read, *results)))
+        self._inputs = [buffers.allocate(value) for value in self.entering]
+        split, self._live = 0, [self._tokens, self._places, *self._inputs]
+        for info in infos:
+            vnode = info.node.id
+            inputs = [self._tokens if source is None else buffers[source] for source in sources[vnode]]
+            values = [(vnode, slot) for slot in range(len(info.outputs))]
+            if info.node.type in VIEWS and has_kernel(info):
+                for value in values:
+                    buffers.share(value, inputs[0])
+            else:
+                add_layer(compiler, info, inputs, [buffers.allocate(value) for value in values])
+            for source in filter(None, sources[vnode]):
+                buffers.release(source)
+            if info.node.type in ATTENTION:
+                split, self._live = len(compiler.operations), [self._tokens, self._places, *buffers.live()]
+        self._outputs = [buffers[value] for value in results]
+        operations = compiler.operations
+        self._whole, self._body, self._head = map(self._programs, (operations, operations[:split], operations[split:]))
+        """All operations; those up to the last attention, which every token needs; and the later ones, which only its logits need."""
 
-    @property
-    def position_bytes(self) -> int:
-        """Bytes of KV cache per token. Slots grow in blocks of :data:`~dcnr.inference.kv_cache.BLOCK` positions."""
-        return self._kv_cache.position_bytes
-
-    def length(self, slot: int) -> int:
-        """Returns the number of tokens whose keys and values a slot of the KV cache holds."""
-        return self._kv_cache.lengths[slot]
-
-    def copy(self, source: int, target: int, length: int) -> None:
-        """Replaces the KV cache of slot ``target`` with the first ``length`` positions of slot ``source``."""
-        with torch.inference_mode():
-            self._kv_cache.copy(source, target, length)
-
-    def free(self, slot: int) -> None:
-        self._kv_cache.free(slot)
+    def _programs(self, operations: Sequence[Operation]) -> list[Callable[[int], None]]:
+        """Joins each run of kernel calls into one program."""
+        programs: list[Callable[[int], None]] = []
+        for native, run in itertools.groupby(operations, lambda operation: isinstance(operation, Call)):
+            group = list(run)
+            if native and self.backend.target is not None:
+                calls = [call for call in group if isinstance(call, Call)]
+                programs.append(Program(calls, MAX_TOKENS, self.backend.threads, self.backend.target))
+            programs += (function for function in group if not isinstance(function, Call))
+        return programs
 
     # --- steps -----------------------------------------------------------------------------------------------
 
-    @torch.inference_mode()
     def step(
-        self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[Tensor] = ()
-    ) -> tuple[Tensor, ...]:
+        self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[NDArray] = ()
+    ) -> tuple[NDArray, ...]:
         """Computes rows and caches their keys and values. Returns the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
 
-        A slot's rows must be consecutive and leave no gap after its cached positions; later cached positions are forgotten. A pipeline
-        stage takes ``entering`` [rows, ..], and unless it is the last one, it returns :attr:`leaving` for all rows instead.
+        :meth:`KVCache.place` says which rows are allowed. A pipeline stage takes ``entering`` [rows, ..], and unless it is the last one, it
+        returns :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
         """
-        count = len(rows)
-        size = kernels.rows(count, self.kernels.padded)
-        padding = size - count
-        tokens = torch.tensor([row[2] for row in rows] + [0] * padding)
-        positions = torch.tensor([row[1] for row in rows] + [0] * padding)
-        spans = self._spans(rows)
-        for rotation in self._rotations:
-            rotation.prepare(positions, max(span.position + span.size for span in spans) - 1)
-        for workspace in self._workspaces:
-            workspace.prepare(size, spans, self._kv_cache)
-        self._positions.rows = positions
-        registers = [tokens] * self._registers
-        for index, tensor in enumerate(entering, 1):
-            registers[index] = torch.cat([tensor, tensor.new_zeros(padding, *tensor.shape[1:])]) if padding else tensor
-        for call, sources, target in self._calls_all_rows:
-            registers[target] = call(*[registers[source] for source in sources])
-        if logits_rows is not None and not self.leaving and len(logits_rows) < count:
-            count = len(logits_rows)
-            if not count:
-                return (torch.empty(0, *self._logits),)
-            padding = kernels.rows(count, self.kernels.padded) - count
-            chosen = torch.tensor([*logits_rows, *[logits_rows[0]] * padding])
-            for index in self._live_registers:
-                registers[index] = registers[index][chosen]
-            self._positions.rows = positions[chosen]
-        for call, sources, target in self._calls_logits_rows:
-            registers[target] = call(*[registers[source] for source in sources])
-        return tuple(registers[index][:count] for index in self._results)
+        wanted = range(len(rows)) if logits_rows is None or self.leaving else logits_rows
+        shapes = [(len(rows), *buffer.shape[1:]) for buffer in self._inputs]
+        if [value.shape for value in entering] != shapes:
+            raise ComputeError(
+                f"expected activations of the shapes {shapes}, found {[value.shape for value in entering]}"
+            )
+        if any(a >= b for a, b in itertools.pairwise((-1, *wanted, len(rows)))):
+            raise ComputeError(f"expected logits for ascending rows below {len(rows)}")
+        self.kv_cache.place(rows)
+        outputs = tuple(np.empty((len(wanted), *buffer.shape[1:]), np.float32) for buffer in self._outputs)
+        done = 0
+        for first in range(0, len(rows), MAX_TOKENS):
+            end = min(first + MAX_TOKENS, len(rows))
+            chosen = [row - first for row in wanted if first <= row < end]
+            self._run(np.array(rows[first:end], np.int64), chosen, [value[first:end] for value in entering])
+            for output, buffer in zip(outputs, self._outputs, strict=True):
+                output[done : done + len(chosen)] = buffer[: len(chosen)]
+            done += len(chosen)
+        return outputs
 
-    def _spans(self, rows: Sequence[Row]) -> list[Span]:
-        """Splits the batch's tokens wherever the sequence or the KV cache block changes, and grows the KV cache for them."""
-        spans: list[Span] = []
-        lengths = self._kv_cache.lengths
-        first = 0
-        for index in range(1, len(rows) + 1):
-            slot, position, _ = rows[first]
-            if index < len(rows):
-                other, other_position, _ = rows[index]
-                if other == slot and other_position % BLOCK:
-                    assert other_position == position + index - first, "rows of a slot follow each other"
-                    continue
-            count = index - first
-            assert position <= lengths[slot], "no position can be left out"
-            assert position + count <= self.context, "the text is too long"
-            self._kv_cache.extend(slot, position + count)
-            lengths[slot] = position + count
-            spans.append(Span(slot, first, position, count))
-            first = index
-        return spans
+    def _run(self, rows: NDArray, chosen: list[int], entering: Sequence[NDArray]) -> None:
+        count = len(rows)
+        self._places[:count], self._tokens[:count] = rows[:, :2], rows[:, 2]
+        for buffer, value in zip(self._inputs, entering, strict=True):
+            buffer[:count] = value
+        for table, buffer in self._turns:
+            buffer[:count] = table[rows[:, 1]]
+        for program in self._whole if len(chosen) == count else self._body:
+            program(count)
+        if 0 < len(chosen) < count:
+            for buffer in self._live:
+                buffer[: len(chosen)] = buffer[chosen]
+            for program in self._head:
+                program(len(chosen))
+
+
+class _Buffers:
+    """Gives each activation a buffer [MAX_TOKENS, ..], whose memory is reused after the last of its ``readers`` has been compiled."""
+
+    def __init__(self, network: Network, readers: Mapping[Value, int]) -> None:
+        self._network, self._readers = network, readers
+        self._arrays: dict[Value, NDArray] = {}
+        self._memory: dict[int, NDArray] = {}
+        """The buffers in use, by address."""
+        self._pending: Counter[int] = Counter()
+        """By address, the number of reads that are still to come."""
+        self._free: defaultdict[tuple[int, str], list[NDArray]] = defaultdict(list)
+
+    def __getitem__(self, value: Value) -> NDArray:
+        return self._arrays[value]
+
+    def allocate(self, value: Value) -> NDArray:
+        spec = self._network.vnodes[value[0]].outputs[value[1]]
+        width, dtype = math.prod(spec.shape[1:]), "int64" if spec.dtype == "int64" else "float32"
+        free = self._free[width, dtype]
+        memory = free.pop() if free else aligned((MAX_TOKENS, width), dtype)
+        self._memory[memory.ctypes.data] = memory
+        return self.share(value, memory)
+
+    def share(self, value: Value, memory: NDArray) -> NDArray:
+        """Makes ``value`` a view of ``memory``."""
+        shape = self._network.vnodes[value[0]].outputs[value[1]].shape[1:]
+        self._arrays[value] = memory.reshape(MAX_TOKENS, *shape)
+        self._pending[memory.ctypes.data] += self._readers.get(value, 0)
+        return self._arrays[value]
+
+    def release(self, value: Value) -> None:
+        address = self._arrays[value].ctypes.data
+        self._pending[address] -= 1
+        if not self._pending[address] and (memory := self._memory.pop(address, None)) is not None:
+            self._free[memory.shape[1], memory.dtype.name].append(memory)
+
+    def live(self) -> list[NDArray]:
+        return list(self._memory.values())

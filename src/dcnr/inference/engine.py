@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.config import Limits
-from dcnr.inference.kv_cache import BLOCK
-from dcnr.inference.logits import Sampled, TokenQuery
+from dcnr.inference.kernels.attention import PAGE
 from dcnr.inference.model_runner import Batch, ModelRunner
+from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
 from dcnr.protocol.inference import Answered, Ask, TokenLogprobs
 
@@ -29,8 +29,8 @@ class Engine:
     def __init__(self, *, slots: range, kv_tokens: int, context: int, limits: Limits) -> None:
         self.scheduler = Scheduler(
             slots=slots,
-            num_blocks=kv_tokens // BLOCK,
-            block_size=BLOCK,
+            num_blocks=kv_tokens // PAGE,
+            block_size=PAGE,
             max_num_seqs=min(limits.max_num_seqs, len(slots)),
             token_budget=limits.prefill_token_budget,
             mixed_token_budget=limits.mixed_prefill_token_budget,

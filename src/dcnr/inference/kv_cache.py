@@ -1,63 +1,98 @@
-"""The KV cache: attention keys and values in float32, with one contiguous, growing buffer per slot (sequence)."""
+"""The paged KV cache: each sequence has a slot, whose pages come from one pool as it grows.
+
+The attention kernels follow the page tables without checks, so every slot, position and page is validated here.
+"""
 
 from __future__ import annotations
 
+import heapq
+import math
+import mmap
 from collections.abc import Sequence
-from typing import Final
+from typing import Any
 
-import torch
-from torch import Tensor
+import numpy as np
 
-BLOCK: Final = 64
-"""Positions per KV cache block, by which a sequence's cache grows. Attention reads whole blocks, so chunking changes no bit."""
-_SHIFT: Final = 16
-"""Padding after each row of keys, in elements. With a stride that is a power of two, all rows would share few CPU cache lines."""
+from dcnr.errors import ComputeError
+from dcnr.inference.kernels.attention import PAGE
+from dcnr.inference.kernels.binding import NDArray, blocks
+from dcnr.inference.packing import prefer_huge_pages
+
+Row = tuple[int, int, int]
+"""One token of a batch: KV cache slot, position in the sequence, token id."""
 
 
 class KVCache:
-    """The KV cache of one decoder. ``kinds``: (layers, KV heads, head size) for each group of attention layers with equal sizes."""
+    """The KV cache of one decoder. A page holds the keys and values of :data:`PAGE` positions for all layers."""
 
-    def __init__(self, kinds: Sequence[tuple[int, int, int]], slots: int) -> None:
-        self._kinds = tuple(kinds)
+    def __init__(self, *, slots: int, context: int, tokens: int, position_bytes: int) -> None:
+        """``context``: the longest sequence. ``tokens``: the capacity of the pool, which takes memory only when pages are first used."""
+        self._context = context
+        pages, page_bytes = max(1, min(tokens // PAGE, slots * blocks(context, PAGE))), PAGE * position_bytes
+        # Private, because shared anonymous memory gets no huge pages.
+        flags: dict[str, Any] = {"flags": mmap.MAP_PRIVATE} if hasattr(mmap, "MAP_PRIVATE") else {}
+        memory = mmap.mmap(-1, max(1, pages * page_bytes), **flags)
+        prefer_huge_pages(memory)
+        self._pool = np.frombuffer(memory, np.uint8, pages * page_bytes).reshape(pages, page_bytes)
+        self._claimed_bytes = 0
+        self._free = list(range(pages))
+        """A heap: the lowest pages are used first, so that the rest of the pool stays untouched."""
         self.lengths = [0] * slots
-        """Number of tokens whose keys and values each slot (sequence) of the KV cache holds."""
-        self.keys: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Cached keys by slot and group of layers, [layers, heads, size, positions]: transposed, because matmuls read them faster so."""
-        self.values: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Cached attention values by slot (sequence) and group of layers with equal sizes, [layers, heads, positions, size]."""
+        """Number of tokens whose keys and values each slot holds."""
+        self.tables = np.zeros((slots, blocks(context, PAGE)), np.int64)
+        """Each slot's pages, in order. Entries beyond its length are stale, but still pages of the pool."""
 
     @property
-    def position_bytes(self) -> int:
-        """Bytes of keys and values per cached token."""
-        return sum(8 * count * heads * size for count, heads, size in self._kinds)
+    def used_pages(self) -> int:
+        return len(self._pool) - len(self._free)
+
+    def claim(self, shape: tuple[int, ...], dtype: Any) -> NDArray:
+        """Gives a layer its part of every page, as an array [pages, *shape]."""
+        first = self._claimed_bytes
+        self._claimed_bytes += math.prod(shape) * np.dtype(dtype).itemsize
+        part: NDArray = self._pool[:, first : self._claimed_bytes].view(dtype)
+        return part.reshape(len(self._pool), *shape)
 
     def free(self, slot: int) -> None:
-        self.lengths[slot] = 0
-        self.keys[slot], self.values[slot] = [], []
+        self._check(slot, 0)
+        self._resize(slot, 0)
 
     def copy(self, source: int, target: int, length: int) -> None:
         """Replaces the content of slot ``target`` with the first ``length`` positions of slot ``source``."""
-        assert source != target, "the beginning of a slot is already in it"
-        assert length <= self.lengths[source], "only what is there can be copied"
+        self._check(source, length)
+        if source == target:
+            raise ComputeError(f"slot {source} of the KV cache cannot be copied to itself")
         self.free(target)
-        self.extend(target, length)
-        self._fill(target, self.keys[source], self.values[source], length)
-        self.lengths[target] = length
+        self._resize(target, length)
+        for number in range(blocks(length, PAGE)):
+            self._pool[self.tables[target, number]] = self._pool[self.tables[source, number]]
 
-    def extend(self, slot: int, length: int) -> None:
-        """Grows a slot to at least ``length`` positions. A long one grows by an eighth, because growing copies its content."""
-        capacity = self.values[slot][0].shape[2] if self.values[slot] else 0
-        if length <= capacity:
-            return
-        new_capacity = -(-max(length, capacity + capacity // 8) // BLOCK) * BLOCK
-        keys, values = self.keys[slot], self.values[slot]
-        # Zeros, because masked positions are multiplied by 0, which does not remove infinities.
-        self.keys[slot] = [torch.zeros(count, heads, size, new_capacity + _SHIFT) for count, heads, size in self._kinds]
-        self.values[slot] = [torch.zeros(count, heads, new_capacity, size) for count, heads, size in self._kinds]
-        self._fill(slot, keys, values, self.lengths[slot])
+    def place(self, rows: Sequence[Row]) -> None:
+        """Gives a step's rows their pages. A slot's rows must be consecutive, and leave no gap after its cached positions; later cached
+        positions are forgotten. Raises :class:`ComputeError` otherwise, and if the pages run out."""
+        lengths: dict[int, int] = {}
+        for slot, position, _ in rows:
+            if slot not in lengths:
+                self._check(slot, position)
+            if lengths.get(slot, position) != position or position >= self._context:
+                raise ComputeError(
+                    f"position {position} of slot {slot} is out of order, or beyond {self._context} tokens"
+                )
+            lengths[slot] = position + 1
+        # Slots that shrink go first, because the others may need their pages.
+        for slot in sorted(lengths, key=lambda slot: lengths[slot] > self.lengths[slot]):
+            self._resize(slot, lengths[slot])
 
-    def _fill(self, slot: int, keys: Sequence[Tensor], values: Sequence[Tensor], length: int) -> None:
-        for into, source in zip(self.keys[slot], keys, strict=False):
-            into[..., :length] = source[..., :length]
-        for into, source in zip(self.values[slot], values, strict=False):
-            into[:, :, :length] = source[:, :, :length]
+    def _check(self, slot: int, length: int) -> None:
+        if not (0 <= slot < len(self.lengths) and 0 <= length <= self.lengths[slot]):
+            raise ComputeError(f"the KV cache has no slot {slot} with {length} positions")
+
+    def _resize(self, slot: int, length: int) -> None:
+        held, needed = blocks(self.lengths[slot], PAGE), blocks(length, PAGE)
+        if needed - held > len(self._free):
+            raise ComputeError(f"the KV cache has no pages left for {length} positions")
+        for number in range(needed, held):
+            heapq.heappush(self._free, int(self.tables[slot, number]))
+        for number in range(held, needed):
+            self.tables[slot, number] = heapq.heappop(self._free)
+        self.lengths[slot] = length

@@ -1,236 +1,232 @@
-"""The inference implementations of the node types: functions of tensors [tokens, ..] with one token per row."""
+"""The inference implementations of the node types. Each appends operations on buffers [tokens, ..] to a :class:`Compiler`.
+
+A node type without one runs in torch (:mod:`dcnr.inference.torch_layers`), which is imported only then.
+"""
 
 from __future__ import annotations
 
-import functools
-import operator
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
-import torch
-from torch import Tensor
-from torch.nn import functional
+import numpy as np
 
-from dcnr.compute.library import LIBRARY, angles
-from dcnr.ids import VNodeId
-from dcnr.inference.attention import Attention, AttentionWorkspace, RotaryEmbedding
-from dcnr.inference.kernels import FP16_MAX, Function, elementwise, linear
-from dcnr.inference.serving_class import Kernels
-from dcnr.model.network import Network, VNodeInfo
-from dcnr.model.node_type import Call, integer, number, text
-from dcnr.model.types import CATALOGUE
+from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler
+from dcnr.inference.kernels import attention, linear, rowwise
+from dcnr.inference.kernels.attention import PAGE
+from dcnr.inference.kernels.binding import NDArray, blocks
+from dcnr.inference.kernels.dots import PANEL
+from dcnr.inference.packing import DTYPES, Matrix
+from dcnr.inference.rope import Rope
+from dcnr.model.kv_cache_support import MATRICES, has_kernel
+from dcnr.model.network import VNodeInfo
+from dcnr.model.node_type import Settings, integer, integers, number, text
 
-IDENTITY: Final = ("broadcast", "dropout")
-"""Node types that pass their input on unchanged in inference."""
+Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], None]
+"""Appends the operations that compute a VNode's output from its inputs."""
+VIEWS: Final = ("broadcast", "dropout", "reshape")
+"""Node types whose outputs are their input, perhaps in another shape."""
 _QK_EPS: Final = 1e-6
 
 
-class Positions:
-    """The positions of the current step's tokens, which the decoder sets and learned position embeddings read."""
-
-    rows: Tensor = torch.empty(0, dtype=torch.int64)
-
-
-@dataclass(slots=True, kw_only=True)
-class Compiler:
-    """Builds the inference function of each VNode, and collects the state that these functions share."""
-
-    network: Network
-    weights: Mapping[str, Tensor]
-    kernels: Kernels
-    context: int
-    positions: Positions = field(default_factory=Positions)
-    kinds: dict[tuple[int, int], int] = field(default_factory=dict)
-    """Number of attention layers by (KV heads, head size)."""
-    workspaces: dict[tuple[int, int, int, int | None], AttentionWorkspace] = field(default_factory=dict)
-    rotations: dict[tuple[Any, ...], RotaryEmbedding] = field(default_factory=dict)
-
-    @property
-    def half(self) -> bool:
-        return self.kernels.precision == "fp16"
-
-    def matmul(self, weight: Tensor, bias: Tensor | None) -> Function:
-        return linear(weight, bias, half=self.half, alone=self.kernels.alone, tiled=self.kernels.tiled)
-
-    def call(self, vnode: VNodeId) -> Callable[..., Tensor]:
-        info = self.network.vnodes[vnode]
-        kind = CATALOGUE[info.node.type]
-        make = None if kind.package else _MAKERS.get(kind.name)
-        return _by_kernel(self, info) if make is None else make(self, info)
-
-    def weight(self, info: VNodeInfo, name: str) -> Tensor | None:
-        """Returns a node's own or tied parameter, or ``None``. The parameters of fused heads are concatenated by rows."""
-        holder = info.node.id
-        if info.tied_to is not None and name == CATALOGUE[info.node.type].tensor:
-            holder = info.tied_to
-        elif all(spec.name != name for spec in info.parameters):
-            return None
-        heads = self.network.heads.get(holder, ())
-        if heads and f"{holder}.{name}" not in self.weights:
-            return torch.cat([self.weights[f"{head}.{name}"] for head in heads])
-        return self.weights[f"{holder}.{name}"]
-
-    def required_weight(self, info: VNodeInfo, name: str) -> Tensor:
-        tensor = self.weight(info, name)
-        assert tensor is not None, f"{info.node.id} has no {name}"
-        return tensor
-
-    def vector(self, info: VNodeInfo, name: str) -> Tensor | None:
-        tensor = self.weight(info, name)
-        return None if tensor is None else tensor.float()
+def runs_in_torch(info: VNodeInfo, backend: Backend) -> bool:
+    """Whether a VNode is computed by the torch code of its type, which training uses."""
+    kind = info.node.type
+    return not has_kernel(info) or (backend.target is None and kind not in (*MATRICES, *VIEWS, *_COPIES))
 
 
-def _embedder(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
-    table, positions = compiler.required_weight(info, "weight"), compiler.positions
-    if compiler.half and table.element_size() > 2 and float(table.abs().max()) <= FP16_MAX:
-        table = table.half()
-    if text(info.settings, "position_encoding") != "learned":
-        return lambda tokens: functional.embedding(tokens, table).float()
-    learned = compiler.required_weight(info, "position.weight").float()
-    return lambda tokens: functional.embedding(tokens, table).float() + learned[positions.rows]
+def add_layer(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]) -> None:
+    """Appends the operations of a VNode that is no view."""
+    if runs_in_torch(info, compiler.backend):
+        from dcnr.inference import torch_layers
+
+        compiler.operations.append(torch_layers.by_training_kernel(compiler, info, inputs, outputs))
+    else:
+        _LAYERS[info.node.type](compiler, info, inputs, outputs[0])
 
 
-def _linear(compiler: Compiler, info: VNodeInfo) -> Function:
-    matmul = compiler.matmul(compiler.required_weight(info, "weight"), compiler.weight(info, "bias"))
-    if len(info.inputs[0].shape) == 2:
-        return matmul
-    return lambda x: matmul(x.flatten(0, -2)).view(*x.shape[:-1], -1)
+def _flat(x: NDArray) -> NDArray:
+    """Views a buffer as rows along its last axis."""
+    return x.reshape(-1, x.shape[-1]) if x.ndim > 1 else x[:, None]
 
 
-def _layernorm(compiler: Compiler, info: VNodeInfo) -> Function:
-    gain, bias = compiler.vector(info, "weight"), compiler.vector(info, "bias")
-    size, eps = (integer(info.settings, "dim"),), number(info.settings, "eps")
-    return lambda x: functional.layer_norm(x, size, gain, bias, eps)
+# --- matrices ----------------------------------------------------------------------------------------------
 
 
-def _rmsnorm(compiler: Compiler, info: VNodeInfo) -> Function:
-    gain = compiler.vector(info, "weight")
-    size, eps = (integer(info.settings, "dim"),), number(info.settings, "eps")
-    return lambda x: functional.rms_norm(x, size, gain, eps)
+def _embedder(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    table, learned = compiler.matrix(info, "weight"), compiler.weights.read(info, "position.weight")
+    (tokens,), places = inputs, compiler.places
+
+    def look_up(count: int) -> None:
+        y[:count] = table.rows(tokens[:count].ravel()).reshape(y[:count].shape)
+        if learned is not None:
+            y[:count] += learned[places[:count, 1]]
+
+    compiler.operations.append(look_up)
 
 
-def _gelu(_: Compiler, info: VNodeInfo) -> Function:
-    return elementwise(functools.partial(functional.gelu, approximate=text(info.settings, "approximate")))
+def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None, y: NDArray) -> None:
+    panels, groups, _ = matrix.scales.shape
+    x, y, padded_bias = _flat(x), _flat(y), np.zeros((panels, PANEL), np.float32)
+    if bias is not None:
+        padded_bias.ravel()[: len(bias)] = bias
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
 
-
-def _swiglu(_: Compiler, __: VNodeInfo) -> Function:
-    silu = elementwise(functional.silu)
-
-    def call(x: Tensor) -> Tensor:
-        value, gate = x.chunk(2, dim=-1)
-        return value * silu(gate.contiguous())
-
-    return call
-
-
-def _reshape(_: Compiler, info: VNodeInfo) -> Function:
-    shape = info.outputs[0].shape[1:]
-    return lambda x: x.reshape(len(x), *shape)
-
-
-def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
-    settings, size = info.settings, integer(info.settings, "head_dim")
-    # A single head has fewer settings.
-    heads = integer(settings, "num_heads") if "num_heads" in settings else 1
-    kv_heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
-    scale = number(settings, "scale") if "scale" in settings else size**-0.5
-    window = integer(settings, "window") if settings.get("window") is not None else None
-    if window is not None and window >= compiler.context:
-        window = None
-    rotation = _rotation(compiler, info) if text(settings, "position_encoding") == "rope" else None
-
-    def parts(name: str) -> Tensor | None:
-        qkv = [compiler.weight(info, f"{part}.{name}") for part in "qkv"]
-        if qkv[0] is None:
-            return None
-        if rotation is not None:
-            qkv[:2] = [_paired(part, size) for part in qkv[:2] if part is not None]
-        return torch.cat([part.float() for part in qkv if part is not None])
-
-    weight = parts("weight")
-    assert weight is not None
-    gains = None
-    if (gain := compiler.vector(info, "q_norm.weight")) is not None:
-        other = compiler.vector(info, "k_norm.weight")
-        assert other is not None
-        if rotation is not None:
-            gain, other = _paired(gain, size), _paired(other, size)
-        gains = torch.cat([gain.expand(heads, size), other.expand(kv_heads, size)])
-    output = None
-    if (projection := compiler.weight(info, "o.weight")) is not None:
-        output = compiler.matmul(projection, compiler.weight(info, "o.bias"))
-    layer = compiler.kinds.get((kv_heads, size), 0)
-    compiler.kinds[kv_heads, size] = layer + 1
-    kind = list(compiler.kinds).index((kv_heads, size))
-    workspace = AttentionWorkspace(kind, heads, kv_heads, size, window, compiler.kernels.alone)
-    return Attention(
-        compiler.workspaces.setdefault((kind, heads, size, window), workspace),
-        layer,
-        projection=compiler.matmul(weight, parts("bias")),
-        gain=gains,
-        eps=_QK_EPS,
-        rotation=rotation,
-        scale=scale,
-        output=output,
+        compiler.operations.append(torch_layers.matmul(x, matrix, padded_bias, y))
+        return
+    prepared = compiler.temporary("prepared", len(x), groups, linear.GROUP, dtype=DTYPES[compiler.precision][1])
+    affine = compiler.temporary("affine", len(x), 2)
+    compiler.call(linear.quantize, x=x, columns=matrix.columns, y=prepared, affine=affine)
+    compiler.call(
+        linear.matmul, x=prepared, affine=affine, weights=matrix.weights, scales=matrix.scales, bias=padded_bias, y=y
     )
 
 
-def _paired(tensor: Tensor, size: int) -> Tensor:
-    """Reorders each head's rows so that RoPE's pairs are adjacent, as complex numbers need it. Query-key dot products stay the same."""
-    return tensor.view(-1, 2, size // 2, *tensor.shape[1:]).transpose(1, 2).reshape(tensor.shape)
+def _linear(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    _matmul(compiler, inputs[0], compiler.matrix(info, "weight"), compiler.weights.read(info, "bias"), y)
 
 
-def _rotation(compiler: Compiler, info: VNodeInfo) -> RotaryEmbedding:
+def _attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    settings, weights, size = info.settings, compiler.weights, integer(info.settings, "head_dim")
+    # A single head has fewer settings.
+    heads, kv_heads = (integer(settings, key) if key in settings else 1 for key in ("num_heads", "num_kv_heads"))
+    scale = number(settings, "scale") if "scale" in settings else 1 / float(np.sqrt(size))
+    window = (
+        min(integer(settings, "window"), compiler.context) if settings.get("window") is not None else compiler.context
+    )
+    projection, output = MATRICES["attention"]
+    qkv = compiler.temporary("qkv", MAX_TOKENS, heads + 2 * kv_heads, size)
+    bias = weights.read(info, "q.bias", "k.bias", "v.bias")
+    _matmul(compiler, inputs[0], compiler.matrix(info, *projection), bias, qkv.reshape(MAX_TOKENS, -1))
+    gain = weights.read(info, "q_norm.weight", "k_norm.weight")
+    gain = None if gain is None else np.repeat(gain.reshape(2, size), (heads, kv_heads), axis=0)
+    turns = compiler.rope(_rope(settings)) if text(settings, "position_encoding") == "rope" else None
+    projected = bool(weights.keys(info, *output))
+    mixed = compiler.temporary("mixed", MAX_TOKENS, heads * size) if projected else y
+    attend = _paged_attention
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
+
+        attend = torch_layers.paged_attention
+    attend(compiler, qkv, mixed.reshape(MAX_TOKENS, heads, size), gain, _QK_EPS, turns, scale, window)
+    if projected:
+        _matmul(compiler, mixed, compiler.matrix(info, *output), weights.read(info, "o.bias"), y)
+
+
+def _paged_attention(
+    compiler: Compiler,
+    qkv: NDArray,
+    y: NDArray,
+    gain: NDArray | None,
+    eps: float,
+    turns: NDArray | None,
+    scale: float,
+    window: int,
+) -> None:
+    """Attends from ``qkv`` [tokens, heads + 2 * KV heads, size] to the KV cache. ``gain``, ``eps``: of the norm of queries and keys."""
+    _, heads, size = y.shape
+    kv_heads, padded, dtype = (qkv.shape[1] - heads) // 2, PANEL * blocks(size, PANEL), DTYPES[compiler.precision][1]
+    qk = qkv[:, : heads + kv_heads]
+    if gain is not None:
+        compiler.call(rowwise.norm, x=qk, gain=gain, bias=np.zeros_like(gain), eps=eps, centered=False, y=qk)
+    if turns is not None:
+        compiler.call(rowwise.rotate, x=qk.reshape(MAX_TOKENS, -1, 2, size // 2), turns=turns)
+    cache = {
+        "places": compiler.places,
+        "tables": compiler.kv_cache.tables,
+        "cache": compiler.kv_cache.claim((kv_heads, 2, padded, PAGE), dtype),
+        "cache_scales": compiler.kv_cache.claim((kv_heads, 2, PAGE), np.float32),
+        "queries": compiler.temporary("queries", MAX_TOKENS, heads, padded, dtype=dtype),
+        "query_scales": compiler.temporary("query scales", MAX_TOKENS, heads),
+    }
+    compiler.call(attention.write_cache, q=qk[:, :heads], k=qk[:, heads:], v=qkv[:, heads + kv_heads :], **cache)
+    compiler.call(attention.attend, **cache, scale=scale, window=window, y=y)
+
+
+def _rope(settings: Settings) -> Rope:
+    rope = Rope(integer(settings, "head_dim"), number(settings, "rope_theta"))
+    if settings.get("rope_scaling") is None:
+        return rope
+    original_len = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
+    return rope._replace(
+        scaling=number(settings, "rope_scaling"), kind=text(settings, "rope_type"), original_len=original_len
+    )
+
+
+# --- row by row --------------------------------------------------------------------------------------------
+
+
+def _norm(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    gain, bias = (compiler.weights.read(info, name) for name in ("weight", "bias"))
+    assert gain is not None
+    compiler.call(
+        rowwise.norm,
+        x=_flat(inputs[0])[:, None],
+        gain=gain[None],
+        bias=(np.zeros_like(gain) if bias is None else bias)[None],
+        eps=number(info.settings, "eps"),
+        centered=info.node.type == "layernorm",
+        y=_flat(y)[:, None],
+    )
+
+
+def _activation(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    name = "gelu_tanh" if info.settings.get("approximate") == "tanh" else info.node.type
+    compiler.call(rowwise.UNARY[name], x=_flat(inputs[0]), y=_flat(y))
+
+
+def _swiglu(compiler: Compiler, _: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    value, gate = np.split(_flat(inputs[0]), 2, axis=1)
+    compiler.call(rowwise.BINARY["swiglu"], a=value, b=gate, y=_flat(y))
+
+
+def _softmax(compiler: Compiler, _: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    compiler.call(rowwise.softmax, x=_flat(inputs[0]), factors=np.ones((len(_flat(y)), 1), np.float32), y=_flat(y))
+
+
+def _scale(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    compiler.call(rowwise.scale, x=_flat(inputs[0]), factor=number(info.settings, "factor"), y=_flat(y))
+
+
+def _join(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    for a, b in zip((inputs[0], *[y] * len(inputs)), inputs[1:], strict=False):
+        compiler.call(rowwise.BINARY[info.node.type], a=_flat(a), b=_flat(b), y=_flat(y))
+
+
+# --- copies, which NumPy makes. The first axis of a node's shape is that of the tokens. --------------------
+
+
+def _stack(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    axis = integer(info.settings, "axis")
+    compiler.operations.append(lambda count: np.copyto(y[:count], np.concatenate([x[:count] for x in inputs], axis)))
+
+
+def _slice(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
     settings = info.settings
-    scaling, kind, original = 1.0, "linear", 0
-    if settings.get("rope_scaling") is not None:
-        scaling, kind = number(settings, "rope_scaling"), text(settings, "rope_type")
-        original = integer(settings, "rope_original_len") if settings["rope_original_len"] is not None else 0
-    key = (integer(settings, "head_dim"), number(settings, "rope_theta"), scaling, kind, original)
-    if key not in compiler.rotations:
-        compiler.rotations[key] = RotaryEmbedding(
-            lambda length: torch.complex(*angles(length, *key, torch.float32)).squeeze(1)
-        )
-    return compiler.rotations[key]
+    kept = slice(integer(settings, "start"), None if settings["stop"] is None else integer(settings, "stop"))
+    part = inputs[0][(*[slice(None)] * (integer(settings, "axis") % y.ndim), kept)]
+    compiler.operations.append(lambda count: np.copyto(y[:count], part[:count]))
 
 
-def _by_kernel(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
-    """The fallback: the node type's training kernel, row by row, because its results may depend on the number of rows."""
-    kind = CATALOGUE[info.node.type]
-    names = {spec.name for spec in info.parameters} | ({kind.tensor} if info.tied_to is not None else set())
-    weights = {name: compiler.required_weight(info, name).float() for name in names}
-    context = Call(vnode=info.node.id, settings=info.settings)
-
-    def call(*inputs: Tensor) -> Tensor:
-        rows = [
-            kind.kernel(LIBRARY, tuple(part.unsqueeze(1) for part in parts), weights, context)[0]
-            for parts in zip(*(torch.split(x, 1) for x in inputs), strict=True)
-        ]
-        return torch.cat(rows).squeeze(1)
-
-    return call
+def _transpose(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
+    moved = inputs[0].transpose(integers(info.settings, "axes"))
+    compiler.operations.append(lambda count: np.copyto(y[:count], moved[:count]))
 
 
-_MAKERS: Final[Mapping[str, Callable[[Compiler, VNodeInfo], Callable[..., Tensor]]]] = {
+_COPIES: Final[Mapping[str, Layer]] = {"stack": _stack, "slice": _slice, "transpose": _transpose}
+_LAYERS: Final[Mapping[str, Layer]] = {
     "embedder": _embedder,
     "linear": _linear,
-    "layernorm": _layernorm,
-    "rmsnorm": _rmsnorm,
     "attention": _attention,
     "attention_head": _attention,
-    "gelu": _gelu,
+    "layernorm": _norm,
+    "rmsnorm": _norm,
+    **dict.fromkeys(("relu", "gelu", "silu", "tanh", "sigmoid"), _activation),
     "swiglu": _swiglu,
-    "reshape": _reshape,
-    "relu": lambda _compiler, _info: torch.relu,
-    "silu": lambda _compiler, _info: elementwise(functional.silu),
-    "tanh": lambda _compiler, _info: elementwise(torch.tanh),
-    "sigmoid": lambda _compiler, _info: elementwise(torch.sigmoid),
-    "softmax": lambda _compiler, _info: functools.partial(torch.softmax, dim=-1),
-    "scale": lambda _compiler, info: functools.partial(torch.mul, other=number(info.settings, "factor")),
-    "add": lambda _compiler, _info: lambda *inputs: functools.reduce(operator.add, inputs),
-    "multiply": lambda _compiler, _info: lambda *inputs: functools.reduce(operator.mul, inputs),
-    "stack": lambda _compiler, info: (
-        lambda *inputs: torch.cat(inputs, dim=integer(info.settings, "axis") % len(info.outputs[0].shape))
-    ),
+    "softmax": _softmax,
+    "scale": _scale,
+    "add": _join,
+    "multiply": _join,
+    **_COPIES,
 }
+"""With :data:`VIEWS`, these are the types of :data:`dcnr.model.kv_cache_support.KERNEL_TYPES`."""

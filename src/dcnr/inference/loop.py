@@ -41,7 +41,13 @@ class Codec(NamedTuple):
 
 
 def _ready_state(runner: ModelRunner) -> dict[str, Any]:
-    return {"serving_class": runner.decoder.kernels.serving_class, "slots": LIMITS.max_num_seqs}
+    return {"serving_class": runner.serving_class, "slots": LIMITS.max_num_seqs}
+
+
+def _joined(chunks: list[Answered]) -> Answered:
+    """Joins consecutive chunks after a response's first token, which have no prompt logprobs and no count of cached tokens."""
+    tokens = tuple(token for chunk in chunks for token in chunk.tokens)
+    return replace(chunks[-1], tokens=tokens, logprobs=tuple(each for chunk in chunks for each in chunk.logprobs))
 
 
 def run_later_stage(runner: ModelRunner, pipes: Pipes) -> None:
@@ -85,6 +91,8 @@ class EngineLoop:
         self._load, self._load_reported_at = (0, 0), 0.0
         self._sent_at: dict[int, float] = {}
         """Per open request, the monotonic time of its arrival or its newest output, after which silence calls for a keepalive."""
+        self._unsent: dict[int, list[Answered]] = {}
+        """Per request that has had a token, the chunks that wait for the end of its ``stream_interval_s``."""
         self._progress_at = time.monotonic()
         """Monotonic time at which the engine loop last finished a step or a wait. If that is too long ago, keepalives stop."""
         self._audits: set[int] = set()
@@ -159,19 +167,33 @@ class EngineLoop:
             self._pipes.send(frames.PART, 1, pack_batch(index, batch, values))
 
     def _send(self, outputs: Outputs) -> None:
+        """Takes a step's chunks. A request's first and last tokens are sent at once, and those between them together at intervals."""
+        now = time.monotonic()
         for id, chunk in outputs:
             if id not in self._sent_at:
                 continue  # The request was aborted.
-            if id in self._audits:
-                self._pipes.send(frames.AGAIN, id, json.dumps(chunk.tokens).encode())
+            if id in self._unsent:
+                self._unsent[id].append(chunk)
             else:
-                self._pipes.send(frames.DATA, id, self._codec.encode(chunk))
-            self._sent_at[id] = time.monotonic()
-            if chunk.finish:
-                self._pipes.send(frames.END, id)
-                self._forget(id)
+                self._write(id, chunk, now)
+        for id, chunks in list(self._unsent.items()):
+            if chunks and (chunks[-1].finish or now - self._sent_at[id] >= LIMITS.stream_interval_s):
+                self._write(id, _joined(chunks), now)
+
+    def _write(self, id: int, chunk: Answered, now: float) -> None:
+        if id in self._audits:
+            self._pipes.send(frames.AGAIN, id, json.dumps(chunk.tokens).encode())
+        else:
+            self._pipes.send(frames.DATA, id, self._codec.encode(chunk))
+        self._sent_at[id] = now
+        if chunk.finish:
+            self._pipes.send(frames.END, id)
+            self._forget(id)
+        elif chunk.tokens:
+            self._unsent[id] = []
 
     def _forget(self, id: int) -> None:
+        self._unsent.pop(id, None)
         self._sent_at.pop(id, None)
         self._audits.discard(id)
 
@@ -184,7 +206,7 @@ class EngineLoop:
         started_at = time.perf_counter()
         for position in range(count):
             decoder.step([(0, position, 0)])
-        decoder.free(0)
+        decoder.kv_cache.free(0)
         return count / (time.perf_counter() - started_at)
 
     def _record_speed(self, batch: Batch, started_at: float) -> None:

@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from torch import Tensor
-
+from dcnr.compute import environment
 from dcnr.config import LIMITS
-from dcnr.inference.decoder import Decoder, Row, Value
-from dcnr.inference.logits import Sampled, TokenQuery, process_logits
+from dcnr.ids import VNodeId
+from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder, Value, served_vnodes
+from dcnr.inference.kernels.binding import NDArray
+from dcnr.inference.kv_cache import Row
+from dcnr.inference.layers import runs_in_torch
+from dcnr.inference.packing import LAYOUT, CacheFile
+from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
+from dcnr.inference.serving_class import KNOWN_ANSWERS, serving_class
 from dcnr.inference.stored_weights import StoredWeights
+from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.runtime.ports import PACKED
 
 KV_SLOTS = 2 * LIMITS.max_num_seqs
 """Slots of the KV cache. Half of them keep finished sequences, for prefix caching."""
@@ -38,6 +49,7 @@ class ModelRunner:
     """A loaded model, or pipeline stage number ``stage`` of it."""
 
     decoder: Decoder
+    serving_class: str = ""
     kv_tokens: int
     """Number of tokens for which the KV cache has memory."""
     vocabulary: int
@@ -51,28 +63,44 @@ class ModelRunner:
     row_bytes: int = 0
     """Bytes per token of the activations that this stage computes for later ones."""
 
-    def forward(self, batch: Batch, entering: Sequence[Tensor] = ()) -> tuple[Tensor, ...]:
+    def forward(self, batch: Batch, entering: Sequence[NDArray] = ()) -> tuple[NDArray, ...]:
         """Evicts and copies slots of the KV cache, then runs :meth:`Decoder.step`."""
         for slot in batch.frees:
-            self.decoder.free(slot)
+            self.decoder.kv_cache.free(slot)
         for source, target, length in batch.copies:
-            self.decoder.copy(source, target, length)
+            self.decoder.kv_cache.copy(source, target, length)
         return self.decoder.step(batch.rows, logits_rows=batch.wanted, entering=entering)
 
-    def sample(self, batch: Batch, outputs: Sequence[Tensor]) -> list[Sampled]:
+    def sample(self, batch: Batch, outputs: Sequence[NDArray]) -> list[Sampled]:
         """Samples tokens and computes logprobs from the last stage's ``outputs``."""
-        return process_logits(outputs[0], batch.questions, self.vocabulary)
+        return process_logits(outputs[0], batch.questions, self.vocabulary, self.decoder.backend)
 
 
 def load(
-    written: Network, settings: dict[str, Any], on_progress: Callable[[float], None] = lambda share: None
+    written: Network,
+    settings: dict[str, Any],
+    backend: Backend,
+    on_progress: Callable[[float], None] = lambda share: None,
 ) -> ModelRunner:
-    """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of prepared weights."""
-    network = rewritten(written, SERVING)
-    weights = StoredWeights(rewritten(written, settings["rewrites"]), settings["files"], on_progress)
+    """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of packed weights."""
+    network, precision = rewritten(written, SERVING), settings["precision"]
     stages, stage = settings["parts"], settings["part"]
-    vnodes = stages[stage] if stages else None
-    decoder = Decoder(network, weights, vnodes=vnodes, precision=settings["precision"], slots=KV_SLOTS)
+    infos = served_vnodes(network, stages[stage] if stages else None)
+    vnodes, numeric_class = [info.node.id for info in infos], ""
+    if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
+        numeric_class = _load_torch(backend)
+    kv_tokens = settings["positions"] or settings["cache_bytes"] // max(serving_bytes(network, precision, vnodes)[1], 1)
+    decoder = Decoder(
+        network,
+        StoredWeights(rewritten(written, settings["rewrites"]), settings["files"]),
+        vnodes=vnodes,
+        precision=precision,
+        backend=backend,
+        slots=KV_SLOTS,
+        kv_tokens=kv_tokens,
+        packed=_packed_file(written, settings, vnodes),
+        on_progress=on_progress,
+    )
     result = network.results[0]
     logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
     embedded = min(integer(node.config, "vocab_size") for node in written.definition.nodes if node.type == "embedder")
@@ -81,7 +109,8 @@ def load(
     own = [network.vnodes[vnode].outputs[slot].shape for vnode, slot in passed_on if vnode in stages[stage]]
     return ModelRunner(
         decoder=decoder,
-        kv_tokens=settings["positions"] or settings["cache_bytes"] // max(decoder.position_bytes, 1),
+        serving_class=serving_class(precision, backend, numeric_class),
+        kv_tokens=kv_tokens,
         vocabulary=min(settings["vocabulary"] or logits, logits, embedded),
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),
@@ -89,3 +118,22 @@ def load(
         passed_on=passed_on,
         row_bytes=sum(4 * math.prod(shape[1:]) for shape in own),
     )
+
+
+def _load_torch(backend: Backend) -> str:
+    """Imports torch, and returns its numeric class. Beside the kernels it gets one thread, because idle ones would spin on their cores."""
+    threads = backend.threads if backend.target is None else 1
+    environment.prepare(threads, forked=True)
+    from dcnr.compute.numeric_class import measure
+
+    return measure(threads)[0]
+
+
+def _packed_file(written: Network, settings: dict[str, Any], vnodes: Sequence[VNodeId]) -> CacheFile | None:
+    """The cache file of the packed weights, whose name is a hash of all that they depend on. Weight files are named by their content."""
+    if not settings.get("packed_folder"):
+        return None
+    files = sorted((vnode, Path(path).name) for vnode, path in settings["files"].items())
+    facts = [KNOWN_ANSWERS[settings["precision"]], LAYOUT, written.id, settings["rewrites"], files, vnodes]
+    own = hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
+    return CacheFile(Path(settings["packed_folder"]) / own, [name for _, name in files])

@@ -1,4 +1,4 @@
-"""A serving process's end of the pipes to its PNode. It needs no torch, so it can report that torch does not load."""
+"""A serving process's end of the pipes to its PNode. It imports little, so it can report that the rest does not load."""
 
 from __future__ import annotations
 

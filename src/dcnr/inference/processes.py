@@ -16,6 +16,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 from dcnr.config import Limits
@@ -171,7 +172,7 @@ class ServingProcesses:
         """Starts the process, gives it the weights, and handles its frames. Returns why it has ended."""
         model = child.model
         try:
-            # The process imports torch while the weights are downloaded.
+            # The process starts while the weights are downloaded.
             child.process = await asyncio.to_thread(self._start)
             stdout, loop = asyncio.StreamReader(), asyncio.get_running_loop()
             await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdout), child.process.stdout)
@@ -188,6 +189,7 @@ class ServingProcesses:
                 "part": effect.part,
                 "positions": model.positions,
                 "threads": model.threads,
+                "packed_folder": next((str(Path(path).parent) for path in files.values()), ""),
             }
             child.send(frames.STATE, 0, json.dumps(settings).encode())
             child.pending = ("load",)
@@ -198,6 +200,8 @@ class ServingProcesses:
                     state = json.loads(data)
                     if reason := state.pop("failed", ""):
                         return str(reason)
+                    if warning := state.pop("warning", ""):
+                        logger.warning("model %s: %s", model.name or model.serving[:12], warning)
                     if "prepared" in state:
                         child.update(progress=FETCHED + (1 - FETCHED) * state["prepared"])
                         continue

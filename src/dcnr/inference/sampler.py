@@ -1,165 +1,190 @@
-"""Samples tokens from logits. A request's token depends only on its own logits, sampling parameters, seed and position."""
+"""Turns logits into sampled tokens and logprobs. A token depends only on its own logits, sampling parameters, seed and position.
+
+Like the kernels, it gives the same bits on every CPU: the softmax is a kernel, NumPy only compares, multiplies and adds in a fixed order,
+and equal logits are ranked by token id.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from decimal import Context, Decimal
 from typing import Final
 
 import numpy as np
-import torch
-from torch import Tensor
 
 from dcnr.errors import ComputeError
-from dcnr.protocol.inference import TokenLogprobs
+from dcnr.inference.compiler import Backend
+from dcnr.inference.kernels import rowwise
+from dcnr.inference.kernels.binding import NDArray, blocks
+from dcnr.inference.kernels.program import Program
+from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _FIRST_TOP: Final = 64
-"""Number of most probable tokens that top-k, top-p and min-p examine first. Usually they are enough; sorting all is much slower."""
+"""Number of most probable tokens that top-p and min-p examine first. Usually they are enough; sorting all is much slower."""
 _GREEDY_TEMPERATURE: Final = 1e-5
 """Temperatures up to this mean greedy decoding: quotients could overflow, and the most probable token would be sampled anyway."""
+_LINES: Final = 64
+"""The vocabulary is searched as a table with this many lines: first for a column, then within that."""
+_DIGITS: Final = Context(prec=17)
 LOGPROB_LEAST: Final = -9999.0
 """The logprob that is reported for impossible tokens: JSON has no infinities."""
 
 
-@dataclass(kw_only=True)
-class Sampler:
-    """The sampling parameters of one request, with the tokens that its penalties need.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TokenQuery:
+    """The work for one row of logits: sample the token at ``position``, or score a known one. The field names are JSON keys."""
 
-    ``temperature`` 0 = greedy. Otherwise the order is: penalties; ``top_k`` (0 = all); ``top_p`` (Holtzman et al., 2020); ``min_p``.
-    ``repetition_penalty`` divides the positive logits of tokens in prompt and completion (``answer``) and multiplies the negative ones
-    (Keskar et al., 2019). ``presence_penalty`` is subtracted once for a token in the completion, ``frequency_penalty`` for each occurrence.
-    ``suppressed`` tokens are never sampled, unless there are no others.
-    """
-
-    temperature: float = 1.0
-    top_k: int = 0
-    top_p: float = 1.0
-    min_p: float = 0.0
-    repetition_penalty: float = 1.0
-    presence_penalty: float = 0.0
-    frequency_penalty: float = 0.0
-    seed: int = 0
+    position: int
+    known: int
+    """Id of the prompt's token at this position, of which only the logprob is needed; -1 = a token is to be sampled."""
+    logprobs: int
+    """Number of top logprobs to return beside the token's own; -1 = no logprobs."""
+    sampling: Sampling
     prompt: Sequence[int] = ()
+    """The prompt, and in ``answer`` the completion so far. Both are empty unless there are penalties."""
     answer: Sequence[int] = ()
     suppressed: Sequence[int] = ()
-
-    def __post_init__(self) -> None:
-        penalties = self.repetition_penalty, self.presence_penalty, self.frequency_penalty
-        self.penalised = penalties != (1, 0, 0) or bool(self.suppressed)
-        self._text, self._completion = {*self.prompt, *self.answer}, Counter(self.answer)
-
-    def add(self, token: int) -> None:
-        """Records the completion's next token, for the penalties."""
-        if self.penalised:
-            self._text.add(token)
-            self._completion[token] += 1
-
-    def penalise(self, logits: Tensor) -> Tensor:
-        """Returns a copy of ``logits`` [vocabulary] with penalties and suppressed tokens applied."""
-        logits = logits.clone()
-        if self.repetition_penalty != 1.0 and self._text:
-            seen = torch.tensor(sorted(token for token in self._text if token < len(logits)))
-            scores = logits[seen]
-            logits[seen] = torch.where(scores > 0, scores / self.repetition_penalty, scores * self.repetition_penalty)
-        if (self.presence_penalty or self.frequency_penalty) and self._completion:
-            counts = {token: count for token, count in self._completion.items() if token < len(logits)}
-            less = torch.tensor([self.presence_penalty + self.frequency_penalty * count for count in counts.values()])
-            logits[torch.tensor(list(counts))] -= less
-        suppressed = [token for token in set(self.suppressed) if 0 <= token < len(logits)]
-        if 0 < len(suppressed) < len(logits):
-            logits[suppressed] = -torch.inf
-        return logits
+    """Tokens that must not be sampled (``min_tokens``), unless there are no others."""
 
 
-def draw(logits: Tensor, samplers: Sequence[Sampler], positions: Sequence[int], vocabulary: int) -> list[int]:
-    """Samples a token for each row of ``logits``, with that row's sampler and position. Raises :class:`ComputeError` unless they are
-    finite.
+Sampled = tuple[int, TokenLogprobs | None]
+"""A sampled or known token, with its logprobs if they were requested."""
 
-    ``vocabulary``: number of tokens that the tokenizer has; models may have logits for more.
+
+def process_logits(logits: NDArray, queries: Sequence[TokenQuery], vocabulary: int, backend: Backend) -> list[Sampled]:
+    """Answers one query per row of ``logits``. ``vocabulary``: number of tokens that the tokenizer has; models may have logits for more.
+
+    Temperature 0 is greedy. Otherwise the order is: penalties; ``top_k`` (0 = all); ``top_p`` (Holtzman et al., 2020); ``min_p``. Logprobs
+    are those before any sampling parameter. Raises :class:`ComputeError` for NaN or infinite logits; minus infinity only rules a token out.
     """
-    with torch.inference_mode():
-        logits = logits[:, :vocabulary]
-        if any(sampler.penalised for sampler in samplers):
-            rows = zip(logits, samplers, strict=True)
-            logits = torch.stack([sampler.penalise(row) if sampler.penalised else row for row, sampler in rows])
-        best, first = logits.max(dim=1)
-        if not torch.isfinite(best).all():
-            raise ComputeError("the logits are not finite: the weights cannot be used")
-        tokens: list[int] = first.tolist()
-        drawn = [
-            index
-            for index, sampler in enumerate(samplers)
-            if sampler.temperature > _GREEDY_TEMPERATURE and sampler.top_k != 1
-        ]
-        if not drawn:
-            return tokens
-        cut = [index for index in drawn if _truncates(samplers[index])]
-        tops = {}
-        if cut:
-            truncated = logits[cut] if len(cut) < len(logits) else logits
-            values, ids = torch.topk(truncated, min(_FIRST_TOP, logits.shape[1]))
-            tops = {index: (values[rank].double(), ids[rank]) for rank, index in enumerate(cut)}
-        for index in drawn:
-            sampler = samplers[index]
-            uniform = _uniform(sampler.seed, positions[index])
-            if index in tops:
-                tokens[index] = _from_top(logits[index], float(best[index]), *tops[index], sampler, uniform)
-            else:
-                shares = ((logits[index] - best[index]) / sampler.temperature).exp_().double().cumsum(0)
-                tokens[index] = _inverse_cdf(shares, uniform)
-        return tokens
+    _expect_finite(logits.max(axis=1, initial=-np.inf))
+    tokens = [query.known for query in queries]
+    drawn: dict[int, NDArray] = {}
+    for index, query in enumerate(queries):
+        if query.known < 0:
+            row = penalized(logits[index, :vocabulary], query)
+            tokens[index] = int(row.argmax())
+            _expect_finite(row[tokens[index]])
+            if query.sampling.temperature > _GREEDY_TEMPERATURE and query.sampling.top_k != 1:
+                drawn[index] = row
+    factors = [1 / queries[index].sampling.temperature for index in drawn]
+    for (index, row), probabilities in zip(
+        drawn.items(), _softmax(list(drawn.values()), factors, backend), strict=True
+    ):
+        tokens[index] = _draw(row, probabilities, queries[index].sampling, queries[index].position)
+    scores: list[TokenLogprobs | None] = [None] * len(queries)
+    scored = [index for index, query in enumerate(queries) if query.logprobs >= 0]
+    for index, probabilities in zip(
+        scored, _softmax([logits[at] for at in scored], [1.0] * len(scored), backend), strict=True
+    ):
+        scores[index] = _logprobs(logits[index], probabilities, tokens[index], queries[index].logprobs, vocabulary)
+    return list(zip(tokens, scores, strict=True))
 
 
-def _truncates(sampler: Sampler) -> bool:
-    return sampler.top_k > 0 or sampler.top_p < 1.0 or sampler.min_p > 0.0
+def _expect_finite(largest: NDArray) -> None:
+    if not np.isfinite(largest).all():
+        raise ComputeError("the logits are not finite: the weights cannot be used")
 
 
-def _uniform(seed: int, position: int) -> float:
-    """A uniform random number in [0, 1) that is a function of seed and position."""
-    word = np.random.Philox(key=np.array([seed & (2**64 - 1), position], dtype=np.uint64)).random_raw()
-    return (int(word) >> 11) / 2.0**53
+def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
+    """Returns ``logits`` [vocabulary] with penalties and suppressed tokens applied.
+
+    ``repetition_penalty`` divides the positive logits of tokens in prompt and completion and multiplies the negative ones (Keskar et al.,
+    2019). ``presence_penalty`` is subtracted once for a token in the completion, ``frequency_penalty`` for each occurrence.
+    """
+    if not (query.prompt or query.answer or query.suppressed):
+        return logits
+    logits, sampling = logits.copy(), query.sampling
+
+    def known(tokens: Sequence[int]) -> NDArray:
+        ids = np.array(tokens, np.int64)
+        return ids[(ids >= 0) & (ids < len(logits))]
+
+    if sampling.repetition_penalty != 1.0:
+        seen, penalty = known([*query.prompt, *query.answer]), np.float32(sampling.repetition_penalty)
+        logits[seen] = np.where(logits[seen] > 0, logits[seen] / penalty, logits[seen] * penalty)
+    if counts := Counter(known(query.answer).tolist()):
+        less = sampling.presence_penalty + sampling.frequency_penalty * np.array(list(counts.values()))
+        logits[list(counts)] -= less.astype(np.float32)
+    if len(suppressed := known(list(set(query.suppressed)))) < len(logits):
+        logits[suppressed] = -np.inf
+    return logits
 
 
-def _inverse_cdf(sums: Tensor, uniform: float) -> int:
-    """The index at which ``uniform`` falls in a distribution that is given by its cumulative sums."""
-    return min(int(torch.searchsorted(sums, uniform * float(sums[-1]), right=True)), len(sums) - 1)
+def _softmax(rows: Sequence[NDArray], factors: Sequence[float], backend: Backend) -> NDArray:
+    """Returns the softmax of each row times its factor, padded with zeros to a multiple of :data:`_LINES`."""
+    width = len(rows[0]) if rows else 0
+    result = np.empty((len(rows), _LINES * blocks(width, _LINES)), np.float32)
+    result[:, width:], x = 0.0, result[:, :width]
+    for index, row in enumerate(rows):
+        x[index] = row
+    if backend.target is None:
+        for row, factor in zip(x, factors, strict=True):
+            weights = np.exp((row - row.max()) * np.float64(factor))
+            row[:] = weights / weights.sum()
+    elif rows:
+        call = rowwise.softmax.bind(backend.target, x=x, factors=np.array(factors, np.float32)[:, None], y=x)
+        Program([call], len(rows), backend.threads, backend.target)(len(rows))
+    return result
 
 
-def _from_top(logits: Tensor, best: float, values: Tensor, ids: Tensor, sampler: Sampler, uniform: float) -> int:
-    """Samples with top-k, top-p and min-p. ``values`` and ``ids`` are the largest logits; more are fetched if they do not suffice."""
-    size = len(logits)
-    most = min(sampler.top_k or size, size)
-    normalizer = None
-    if sampler.top_k == 0 and sampler.top_p < 1.0:
-        normalizer = float(((logits - best) / sampler.temperature).exp_().sum(dtype=torch.float64))
+def _draw(logits: NDArray, probabilities: NDArray, sampling: Sampling, position: int) -> int:
+    # A uniform random number in [0, 1) that is a function of seed and position.
+    word = np.random.Philox(key=np.array([sampling.seed & (2**64 - 1), position], dtype=np.uint64)).random_raw()
+    uniform = (int(word) >> 11) / 2.0**53
+    if sampling.top_k or sampling.top_p < 1.0 or sampling.min_p > 0.0:
+        kept = _truncated(logits, probabilities, sampling)
+        return int(kept[_inverse_cdf(probabilities[kept], uniform)[0]])
+    sums = table = probabilities.reshape(_LINES, -1)
+    while len(sums) > 1:
+        sums = sums[: len(sums) // 2] + sums[len(sums) // 2 :]
+    column, uniform = _inverse_cdf(sums[0], uniform)
+    return _inverse_cdf(table[:, column], uniform)[0] * table.shape[1] + column
+
+
+def _inverse_cdf(weights: NDArray, uniform: float) -> tuple[int, float]:
+    """The index of positive weight at which ``uniform`` falls in a distribution, and where within that weight, as a new uniform number."""
+    sums = np.cumsum(weights, dtype=np.float64)
+    point = uniform * float(sums[-1])
+    index = int(min(np.searchsorted(sums, point, side="right"), np.searchsorted(sums, sums[-1])))
+    before = float(sums[index - 1]) if index else 0.0
+    return index, (point - before) / (float(sums[index]) - before)
+
+
+def _truncated(logits: NDArray, probabilities: NDArray, sampling: Sampling) -> NDArray:
+    """The tokens that top-k, top-p and min-p keep, the most probable first."""
+    most = min(sampling.top_k or len(logits), len(logits))
+    examined = most if sampling.top_k else min(_FIRST_TOP, most)
     while True:
-        shares = ((values[:most] - best) / sampler.temperature).exp_()
-        sums = shares.cumsum(0)
-        count = len(shares)
-        complete = count == most
-        if sampler.top_p < 1.0 and (normalizer is not None or complete):
-            total = float(sums[-1]) if normalizer is None else normalizer
-            count = min(count, int(torch.searchsorted(sums, sampler.top_p * total)) + 1)
-        if sampler.min_p > 0.0:
-            count = min(count, max(1, int((shares >= sampler.min_p).sum())))
-        if complete or (count < len(shares) and (normalizer is not None or sampler.top_p >= 1.0)):
-            return int(ids[_inverse_cdf(sums[:count], uniform)])
-        top = torch.topk(logits, min(most, 16 * len(shares)))
-        values, ids = top.values.double(), top.indices
+        ids = _top(logits, examined)
+        kept, sums = len(ids), np.cumsum(probabilities[ids], dtype=np.float64)
+        if sampling.top_p < 1.0:
+            kept = min(kept, int(np.searchsorted(sums, sampling.top_p * (sums[-1] if sampling.top_k else 1.0))) + 1)
+        if sampling.min_p > 0.0:
+            kept = min(kept, int((probabilities[ids] >= np.float32(sampling.min_p) * probabilities[ids[0]]).sum()))
+        if kept < examined or examined == most:
+            return ids[:kept]
+        examined = min(most, 8 * examined)
 
 
-def logprobs(logits: Tensor, tokens: Sequence[int], top: int, vocabulary: int) -> list[TokenLogprobs]:
-    """The logprobs of ``tokens``, one per row of ``logits``, and of the ``top`` most probable ones, before any sampling parameter."""
-    results = []
-    with torch.inference_mode():
-        values, ids = torch.topk(logits[:, :vocabulary], min(top, vocabulary))
-        for row, token, high, best in zip(logits, tokens, values.tolist(), ids.tolist(), strict=True):
-            # One row at a time, because several are summed in another order. A token gets exactly the same value in both results.
-            normalizer = float(row.logsumexp(0))
-            # A model may read tokens that it cannot write.
-            own = float(row[token]) - normalizer if token < len(row) else LOGPROB_LEAST
-            top_logprobs = tuple(max(value - normalizer, LOGPROB_LEAST) for value in high)
-            own = max(own, LOGPROB_LEAST)
-            results.append(TokenLogprobs(token=token, logprob=own, top_tokens=tuple(best), top_logprobs=top_logprobs))
-    return results
+def _top(logits: NDArray, count: int) -> NDArray:
+    """The ids of the ``count`` largest logits, the largest first."""
+    columns = len(logits) // _LINES
+    # The count-th largest of the columns' maxima is a close lower bound, and much cheaper than that of all logits.
+    bounds = logits[: _LINES * columns].reshape(_LINES, -1).max(axis=0) if count <= columns else logits
+    ids = np.flatnonzero(logits >= np.partition(bounds, -count)[-count])
+    return ids[np.argsort(-logits[ids], kind="stable")[:count]]
+
+
+def _logprobs(logits: NDArray, probabilities: NDArray, token: int, top: int, vocabulary: int) -> TokenLogprobs:
+    best = logits.argmax()
+    normalizer = float(logits[best]) - float(_DIGITS.ln(Decimal(float(probabilities[best]))))
+    ids = _top(logits[:vocabulary], min(top, vocabulary)).tolist() if top else []
+    # A model may read tokens that it cannot write.
+    own, *others = (
+        max(float(logits[id]) - normalizer, LOGPROB_LEAST) if id < len(logits) else LOGPROB_LEAST
+        for id in (token, *ids)
+    )
+    return TokenLogprobs(token=token, logprob=own, top_tokens=tuple(ids), top_logprobs=tuple(others))

@@ -1,8 +1,9 @@
 """The scheduler: continuous batching, chunked prefill and prefix caching.
 
 Each running sequence has a *slot* of the KV cache. A step is a flat batch of *rows*, one per token: (slot, position, token id). KV memory
-is counted in blocks of positions. Sequences are admitted first come, first served, and only if there is memory for their maximum length:
-so none is preempted, and none starves.
+is counted in blocks (pages) of positions. Sequences are admitted first come, first served, when there are blocks for their prompt, and get
+more as they grow. If none is left, the newest sequence is preempted and later recomputed, which gives the same tokens. The oldest is never
+preempted, so none starves.
 """
 
 from __future__ import annotations
@@ -73,7 +74,10 @@ class _Slot:
     token_ids: list[int] = field(default_factory=list)
     """Tokens of ``seq``, or of the slot's previous sequence."""
     num_computed_tokens: int = 0
+    num_cache_tokens: int = 0
+    """Length of the slot in the KV cache. It exceeds ``num_computed_tokens`` from a takeover until the first write."""
     num_blocks: int = 0
+    """Blocks that the slot holds or has reserved. The KV cache never has more in it."""
     released_step: int = 0
     """The step in which the slot's last sequence ended, for LRU eviction."""
 
@@ -98,12 +102,10 @@ class Scheduler:
         self._token_budget, self._mixed_token_budget = token_budget, mixed_token_budget
         self._step = 0
         self.waiting: deque[Sequence] = deque()
-        self.max_model_len = num_blocks * block_size * 8 // 9 + 1
+        self.running: dict[Sequence, _Slot] = {}
+        """The admitted sequences, the oldest first."""
+        self.max_model_len = num_blocks * block_size + 1
         """Length of the longest sequence for which there is KV memory."""
-
-    @property
-    def running(self) -> dict[Sequence, _Slot]:
-        return {slot.seq: slot for slot in self._slots.values() if slot.seq is not None}
 
     def add(
         self, prompt: Iterable[int], max_len: int, stop: Collection[int] = (), *, logits_from: int | None = None
@@ -129,7 +131,8 @@ class Scheduler:
         self._step += 1
         output = SchedulerOutput()
         # Continuous batching: waiting sequences join the batch at any step, and each decoding sequence gets one token in every step.
-        self._admit(output)
+        if self._grow(output):
+            self._admit(output)
         prefilling = []
         for seq, slot in self.running.items():
             if seq.num_needed_tokens - slot.num_computed_tokens == 1:
@@ -165,13 +168,15 @@ class Scheduler:
     def postprocess(self, output: SchedulerOutput, sampled: Iterable[int]) -> dict[Sequence, str]:
         """Appends the tokens sampled for the rows that extend a sequence. Returns the finished sequences, with ``stop`` or ``length``."""
         for number, position, _ in output.rows:
-            self._slots[number].num_computed_tokens = position + 1
+            self._slots[number].num_computed_tokens = self._slots[number].num_cache_tokens = position + 1
         finished: dict[Sequence, str] = {}
         for seq, token in zip([row.seq for row in output.logits if row.extends], sampled, strict=True):
             seq.token_ids.append(token)
             if token in seq.stop_token_ids:
                 finished[seq] = STOP
-        for seq, slot in self.running.items():
+        for seq, slot in list(self.running.items()):
+            # A slot that was taken over has given up its surplus with the first write.
+            slot.num_blocks = min(slot.num_blocks, self._blocks_for(max(slot.num_cache_tokens, seq.num_needed_tokens)))
             if len(seq.token_ids) == seq.max_len and slot.num_computed_tokens >= seq.max_len - 1:
                 finished.setdefault(seq, LENGTH)
             if seq in finished:
@@ -181,24 +186,55 @@ class Scheduler:
     # --- KV memory and prefix caching --------------------------------------------------------------------------
 
     def _blocks_for(self, num_tokens: int) -> int:
-        """Blocks of a slot with this many tokens. The KV cache may allocate an eighth more than it holds."""
-        return -(-(num_tokens + num_tokens // 8) // self._block_size)
+        return -(-num_tokens // self._block_size)
+
+    def _blocks_beside(self, slots: Iterable[_Slot]) -> int:
+        """The number of blocks that are left beside those of ``slots``."""
+        return self._num_blocks - sum(slot.num_blocks for slot in slots)
+
+    def _grow(self, output: SchedulerOutput) -> bool:
+        """Gives the running sequences the blocks for their next token: free ones, then those of the prefix cache, then those of the newest
+        sequences, which are preempted. Returns whether none was."""
+        count = len(self.running)
+        for seq, slot in list(self.running.items()):
+            needed = self._blocks_for(seq.num_needed_tokens)
+            while seq in self.running and slot.num_blocks < needed:
+                if self._blocks_beside(self._slots.values()) > 0:
+                    slot.num_blocks += 1
+                elif cached := [idle for idle in self._slots.values() if idle.seq is None and idle.num_blocks]:
+                    self._evict(output, min(cached, key=lambda idle: idle.released_step))
+                else:
+                    self._preempt(next(reversed(self.running)))
+        return len(self.running) == count
+
+    def _preempt(self, seq: Sequence) -> None:
+        """Puts a sequence back at the head of the queue. Its slot joins the prefix cache."""
+        slot = self.running[seq]
+        if seq.logits_from is not None:  # Logits are given out once.
+            seq.logits_from = max(seq.logits_from, slot.num_computed_tokens + 1)
+        self._release(slot)
+        self.waiting.appendleft(seq)
 
     def _admit(self, output: SchedulerOutput) -> None:
         """Moves sequences from waiting to running, in order, while ``max_num_seqs`` and the KV memory allow."""
         while self.waiting and len(self.running) < self._max_num_seqs:
-            num_blocks = self._blocks_for(self.waiting[0].max_len - 1)
-            if num_blocks + sum(slot.num_blocks for slot in self.running.values()) > self._num_blocks:
+            seq = self.waiting[0]
+            num_blocks = self._blocks_for(seq.num_needed_tokens)
+            # A spare block for each that can still grow, or the new sequence would soon be preempted.
+            spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in self.running.items())
+            if num_blocks + spare > self._blocks_beside(self.running.values()):
                 break
-            seq = self.waiting.popleft()
-            slot, seq.num_cached_tokens = self._allocate(output, seq, num_blocks)
-            slot.seq, slot.token_ids = seq, seq.token_ids
-            slot.num_computed_tokens, slot.num_blocks = seq.num_cached_tokens, num_blocks
+            slot, seq.num_cached_tokens = self._allocate(output, self.waiting.popleft(), num_blocks)
+            self.running[seq], slot.seq, slot.token_ids = slot, seq, seq.token_ids
+            # A slot that is taken over keeps all its blocks until it is written.
+            slot.num_computed_tokens, slot.num_blocks = seq.num_cached_tokens, max(num_blocks, slot.num_blocks)
 
     def _release(self, slot: _Slot) -> None:
         """Ends the slot's sequence. Its keys and values stay, for prefix caching."""
+        assert slot.seq is not None
+        del self.running[slot.seq]
         slot.seq, slot.token_ids = None, slot.token_ids[: slot.num_computed_tokens]
-        slot.num_blocks, slot.released_step = self._blocks_for(slot.num_computed_tokens), self._step
+        slot.num_blocks, slot.released_step = self._blocks_for(slot.num_cache_tokens), self._step
 
     def _allocate(self, output: SchedulerOutput, seq: Sequence, num_blocks: int) -> tuple[_Slot, int]:
         """Returns a slot for a sequence, and the length of the prefix that is cached in it. Evicts the least recently used slots."""
@@ -210,7 +246,7 @@ class Scheduler:
         # A sequence that continues another one takes its slot over. One that only shares a prefix gets a copy at its first prefill chunk,
         # so that the other one can still be continued.
         target = source if prefix and source.num_computed_tokens - prefix < self._block_size else order[0]
-        free = self._num_blocks - sum(slot.num_blocks for slot in self._slots.values()) + target.num_blocks
+        free = self._blocks_beside(self._slots.values()) + target.num_blocks
         for slot in order:
             if free >= num_blocks:
                 break
@@ -227,9 +263,15 @@ class Scheduler:
 
     @staticmethod
     def _evict(output: SchedulerOutput, slot: _Slot) -> None:
-        if slot.num_computed_tokens:
+        if slot.num_cache_tokens:
             output.frees.append(slot.number)
-        slot.token_ids, slot.num_computed_tokens, slot.num_blocks, slot.released_step = [], 0, 0, 0
+        slot.token_ids, slot.num_computed_tokens, slot.num_cache_tokens, slot.num_blocks, slot.released_step = (
+            [],
+            0,
+            0,
+            0,
+            0,
+        )
 
     def _copy_prefix(self, output: SchedulerOutput, slot: _Slot, seq: Sequence) -> None:
         """Prefix caching between slots: copies the prompt's prefix from an idle or running slot that has computed more of it."""

@@ -1,107 +1,115 @@
-"""Probes which kernels are batch-invariant on this machine, and derives the serving class: a hash of their results for fixed inputs."""
+"""Tests the kernels against known answers at start, and derives the serving class: equal classes give equal tokens."""
 
 from __future__ import annotations
 
-import functools
 import hashlib
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Final
+import math
+from collections.abc import Mapping
+from typing import Any, Final
 
-import torch
-from torch import Tensor
-from torch.nn import functional
+import numpy as np
 
-from dcnr.inference.kernels import QUERY_ROWS, QUERY_ROWS_MOST, linear, rows
+from dcnr.errors import DCNRError
+from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder
+from dcnr.inference.kernels.binding import NDArray
+from dcnr.inference.kernels.target import NATIVE, find_target
+from dcnr.inference.sampler import TokenQuery, process_logits
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.network import Network
+from dcnr.protocol.inference import Sampling
 
-PRECISIONS: Final = ("fp16", "float32")
-"""The precisions in which weights can be served. Everything else is computed in float32."""
-_REVISION: Final = 1
-"""Revision of the inference arithmetic. Raise it with every change of this package that can change a bit."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Kernels:
-    """The kernels that a process uses. ``alone`` and ``tiled`` are for :func:`~.kernels.linear`, ``padded`` for :func:`~.kernels.rows`.
-
-    Processes with the same ``serving_class`` give the same tokens for the same request. The number of threads is part of it, because it
-    changes how long sums are split.
-    """
-
-    precision: str
-    alone: bool
-    padded: bool
-    serving_class: str
-    tiled: bool = False
-
-
-@functools.cache
-def find_kernels(precision: str) -> Kernels:
-    """Finds the fastest batch-invariant kernels, in a tenth of a second. The precision is never changed, because memory is planned for it."""
-    assert precision in PRECISIONS
-    half = precision == "fp16"
-    for padded, tiled in ((False, False), (True, False), (True, True)) if half else ((True, False),):
-        try:
-            if _batch_invariant(half, padded, tiled):
-                digest = _digest(precision, alone=False, tiled=tiled)
-                return Kernels(precision=precision, alone=False, padded=padded, tiled=tiled, serving_class=digest)
-        except (RuntimeError, AttributeError):
-            # Torch was built without the library.
-            continue
-    digest = _digest(precision, alone=True, tiled=half)
-    return Kernels(precision=precision, alone=True, padded=False, tiled=half, serving_class=digest)
+TORCH: Final = "torch"
+"""The name that selects the fallback in place of a kernel target."""
+KNOWN_ANSWERS: Final[Mapping[str, str]] = {
+    "int8": "f4a903751bc3",
+    "fp16": "c1d4f8ee5d71",
+    "float32": "4eab95d3a70f",
+}
+"""By precision, the digest of :func:`known_answer`, which is the serving class. A change of the arithmetic must change it."""
+_CONTEXT, _VOCABULARY = 81, 300
+_CHUNKS: Final = (1, 2, 3, 4, 71)
+_SAMPLINGS: Final = (
+    Sampling(seed=1),
+    Sampling(seed=2, temperature=0.7, top_p=0.9, repetition_penalty=1.1),
+    Sampling(seed=3, temperature=1.5, top_k=40, min_p=0.01, presence_penalty=0.3, frequency_penalty=0.1),
+)
 
 
-def _fixed(*shape: int) -> Tensor:
-    """Returns a test input for kernels: numbers from -0.5 to 0.5 that are the same on all machines, and whose sums need rounding."""
-    count = torch.Size(shape).numel()
-    numbers = torch.arange(count, dtype=torch.int64) * 2654435761 % 16777213
-    return (numbers.float() / 2**24 - 0.5).view(shape)
+def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
+    """Returns the kernels for ``target`` if they compute the known answer on this machine, or else the fallback with the reason."""
+    if target == TORCH:
+        return Backend(target=None, threads=threads, fallback="they are switched off")
+    try:
+        found = find_target(target)
+        digest = known_answer(precision, Backend(target=found))
+    except (DCNRError, RuntimeError) as error:
+        return Backend(target=None, threads=threads, fallback=str(error))
+    if digest != KNOWN_ANSWERS[precision]:
+        reason = f"their known-answer test gave {digest} on this CPU ({found.cpu}), expected {KNOWN_ANSWERS[precision]}"
+        return Backend(target=None, threads=threads, fallback=reason)
+    return Backend(target=found, threads=threads)
 
 
-def _is_invariant(function: Callable[[Tensor], Tensor], x: Tensor, counts: tuple[int, ...]) -> bool:
-    """Whether a row of the result [.., rows, ..] depends neither on the number of rows nor on its index."""
-    results = [function(x.expand(*x.shape[:-2], count, -1).contiguous()) for count in counts]
-    return all(torch.equal(result, results[0][..., :1, :].expand_as(result)) for result in results)
+def serving_class(precision: str, backend: Backend, numeric_class: str = "") -> str:
+    """The serving class of a process. ``numeric_class``: that of its torch, if a VNode runs there, whose bits depend on the CPU."""
+    if not numeric_class:
+        return KNOWN_ANSWERS[precision]
+    facts = f"{KNOWN_ANSWERS[precision]} {backend.target is None} {numeric_class}"
+    return hashlib.sha256(facts.encode()).hexdigest()[:12]
 
 
-def _batch_invariant(half: bool, padded: bool, tiled: bool) -> bool:
-    with torch.inference_mode():
-        counts = tuple(rows(count, padded) for count in (1, 2, 4, 5, 7, 8, 16, 33, 130))
-        for shape in ((520, 768), (128, 3072)):
-            matmul = linear(_fixed(*shape), None, half=half, alone=False, tiled=tiled)
-            if not _is_invariant(matmul, _fixed(1, shape[1]), counts):
-                return False
-        counts = (QUERY_ROWS, 2 * QUERY_ROWS, 5 * QUERY_ROWS, QUERY_ROWS_MOST)
-        return all(
-            _is_invariant(functools.partial(torch.bmm, mat2=_fixed(3, inner, outer)), _fixed(3, 1, inner), counts)
-            for inner, outer in ((64, 192), (128, 448), (448, 64), (192, 128))
-        )
+def known_answer(precision: str, backend: Backend) -> str:
+    """Runs every kernel and the sampler on a small fixed model, and returns the digest of its logits, tokens and logprobs."""
+    return digest_of(analyse(_test_model().definition()), precision, backend, _CHUNKS)
 
 
-def _digest(precision: str, *, alone: bool, tiled: bool) -> str:
-    settings = f"{_REVISION} {precision} {alone} {torch.get_num_threads()}" + " tiled" * tiled
-    digest = hashlib.sha256(settings.encode())
-    with torch.inference_mode():
-        for result in _results(precision == "fp16", alone, tiled):
-            digest.update(result.contiguous().numpy().tobytes())
-    return digest.hexdigest()[:12]
+def digest_of(network: Network, precision: str, backend: Backend, chunks: tuple[int, ...]) -> str:
+    """Hashes a model's logits, sampled tokens and logprobs for fixed weights and tokens, which are computed in the given chunks."""
+    specs = [(f"{vnode}.{spec.name}", spec.shape) for vnode, info in network.vnodes.items() for spec in info.parameters]
+    weights = {key: _fixed(shape, seed) for seed, (key, shape) in enumerate(specs)}
+    decoder = Decoder(network, weights, precision=precision, backend=backend, slots=1)
+    text = [position * 7 % 61 for position in range(sum(chunks))]
+    rows = iter((0, position, token) for position, token in enumerate(text))
+    logits = np.concatenate([decoder.step([next(rows) for _ in range(count)])[0] for count in chunks])
+    queries = [
+        TokenQuery(position=at, known=-1, logprobs=2, sampling=sampling, prompt=text[:9], answer=text[5:20])
+        for at, sampling in enumerate(_SAMPLINGS * 3)
+    ]
+    sampled = process_logits(logits[-len(queries) :], queries, logits.shape[1], backend)
+    scores = [(token, *score.top_tokens, score.logprob, *score.top_logprobs) for token, score in sampled if score]
+    return hashlib.sha256(logits.tobytes() + np.array(scores).tobytes()).hexdigest()[:12]
 
 
-def _results(half: bool, alone: bool, tiled: bool) -> Iterator[Tensor]:
-    """Yields the results of the decoder's operations for fixed inputs."""
-    x = _fixed(6, 768)
-    yield linear(_fixed(520, 768), _fixed(520), half=half, alone=alone, tiled=tiled)(x)
-    queries = x.view(6, 12, 64).transpose(0, 1)
-    yield (probabilities := torch.softmax(queries @ _fixed(12, 64, 192) * 9, -1))
-    yield torch.bmm(probabilities, _fixed(12, 192, 64))
-    yield functional.layer_norm(x, (768,))
-    yield functional.rms_norm(x, (768,), None, 1e-6)
-    for function in (functional.gelu, functional.silu, torch.tanh, torch.sigmoid):
-        yield function(x * 9)
-    yield functional.gelu(x * 9, approximate="tanh")
-    turns = torch.view_as_complex(x.view(6, 384, 2))
-    yield torch.view_as_real(turns * turns)
-    angles = torch.arange(512, dtype=torch.float64)
-    yield torch.stack([angles.cos(), angles.sin()]).float()
-    yield x.logsumexp(1)
+def _fixed(shape: tuple[int, ...], seed: int) -> NDArray:
+    """Pseudo-random weights that are the same on all machines, and whose sums need rounding."""
+    numbers = np.arange(math.prod(shape), dtype=np.int64) + 1009 * seed
+    uniform = (numbers * numbers * 40503 + numbers * 2654435761) % 16777213 / 2**24 - 0.5
+    return (uniform * 4 / math.sqrt(shape[-1]) if len(shape) > 1 else uniform + 1).astype(np.float32).reshape(shape)
+
+
+def _test_model() -> Graph:
+    """A model with every kernel, and with sizes that leave partial groups, panels, tiles and pages."""
+    graph = Graph("known answer")
+    x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=70)
+    layers: tuple[dict[str, Any], ...] = (
+        {"num_heads": 7, "num_kv_heads": 1, "head_dim": 10, "qk_norm": "rms", "rope_scaling": 2.0},
+        {
+            "num_heads": 2,
+            "num_kv_heads": 1,
+            "head_dim": 64,
+            "window": 9,
+            "rope_scaling": 4.0,
+            "rope_type": "yarn",
+            "rope_original_len": 32,
+        },
+        {"num_heads": 2, "position_encoding": "none", "qkv_bias": True},
+    )
+    for settings in layers:
+        x = x + graph.attention(graph.rmsnorm(x), dim=70, **settings)
+    hidden = graph.swiglu(graph.linear(graph.layernorm(x), out_dim=140))
+    activations = [getattr(graph, name)(hidden) for name in ("relu", "silu", "tanh", "sigmoid", "gelu", "softmax")]
+    x = graph.add(x, graph.multiply(*activations[:2]), *activations[2:], graph.gelu(hidden, approximate="tanh"))
+    graph.output("logits", graph.linear(graph.scale(x, factor=0.1), out_dim=_VOCABULARY))
+    return graph

@@ -8,20 +8,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-import torch
-from torch import Tensor
+import numpy as np
 
-from dcnr.compute.backend import view
 from dcnr.ids import VNodeId
 from dcnr.inference.decoder import Value
-from dcnr.inference.logits import Sampled, TokenQuery
+from dcnr.inference.kernels.binding import NDArray
 from dcnr.inference.model_runner import Batch
+from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _LENGTH_BYTES = 8
 
 
-def pack_batch(engine: int, batch: Batch, values: Mapping[Value, Tensor]) -> bytes:
+def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> bytes:
     """Serializes a batch and its activations. ``engine``: index of the first stage's engine that scheduled it."""
     head: dict[str, Any] = {
         "group": engine,
@@ -33,11 +32,11 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, Tensor]) -> byt
             del query["suppressed"]
     text = json.dumps(head, separators=(",", ":")).encode()
     return b"".join(
-        (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(view(value.contiguous()) for value in values.values()))
+        (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(value.tobytes() for value in values.values()))
     )
 
 
-def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, Tensor]]:
+def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
     at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
     head = json.loads(data[_LENGTH_BYTES:at])
     batch = head["work"]
@@ -46,11 +45,8 @@ def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, Tensor]]:
     ]
     values = {}
     for vnode, slot, *shape in head["values"]:
-        value = torch.empty(shape)
-        size = 4 * math.prod(shape)
-        view(value)[:] = data[at : at + size]
-        values[VNodeId(vnode), slot] = value
-        at += size
+        value = values[VNodeId(vnode), slot] = np.frombuffer(data, np.float32, math.prod(shape), at).reshape(shape)
+        at += value.nbytes
     return head["group"], Batch(**batch), values
 
 

@@ -1,76 +1,120 @@
-"""Reads a model's weights lazily from the files of its VNodes, with one file in memory at a time."""
+"""Reads a model's weights lazily from the files of its VNodes, a few rows at a time."""
 
 from __future__ import annotations
 
-import mmap
+import math
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import Final
 
-import torch
-from torch import Tensor
+import numpy as np
 
-from dcnr.compute.state_object import read_weights
 from dcnr.ids import VNodeId
+from dcnr.inference.packing import Parameter
+from dcnr.model.adapters import parts
 from dcnr.model.network import Network
+from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
 from dcnr.runtime.merging import Array, merge_adapter
+from dcnr.runtime.tensors import widened
+from dcnr.session import state_format
 
-_Rows = tuple[int, int] | None
-"""The rows of a stored, fused weight that belong to one node of the model file, such as an attention head; ``None`` = all rows."""
+_DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8"}
+"""NumPy's dtype for each stored one. bfloat16 is read as its bits."""
 
 
-class StoredWeights(Mapping[str, Tensor]):
-    """A model's weights by ``<node id>.<name>``, with the ids of the model file and LoRA adapters merged into their layers. Unusable files
-    raise ``ValueError`` or ``OSError``."""
+@dataclass(frozen=True, slots=True)
+class _LazyRows:
+    """A :class:`~dcnr.inference.packing.Parameter`: the rows from ``first`` on of a tensor whose ranges ``read`` returns."""
 
-    def __init__(
-        self, trained: Network, files: Mapping[VNodeId, str], on_progress: Callable[[float], None] = lambda share: None
-    ) -> None:
-        """``trained``: the rewritten model to whose VNodes the files belong. ``on_progress`` gets the share of files that were read."""
+    shape: tuple[int, ...]
+    read: Callable[[int, int], Array]
+    first: int = 0
+
+    def __getitem__(self, rows: slice, /) -> Array:
+        start, stop, _ = rows.indices(self.shape[0])
+        return self.read(self.first + start, self.first + stop)
+
+    def part(self, first: int, end: int) -> _LazyRows:
+        return _LazyRows((end - first, *self.shape[1:]), self.read, self.first + first)
+
+
+class StoredWeights(Mapping[str, Parameter]):
+    """A model's weights by ``<node id>.<name>``, with the ids of the model file and LoRA adapters merged into their layers. Reading from
+    unusable files raises ``ValueError`` or ``OSError``."""
+
+    def __init__(self, trained: Network, files: Mapping[VNodeId, str]) -> None:
+        """``trained``: the rewritten model to whose VNodes the files belong."""
         self._network, self._files = trained, files
-        self._on_progress = on_progress
-        self._seen: set[VNodeId] = set()
-        self._locations: dict[str, tuple[VNodeId, str, _Rows]] = {}
+        self._parameters: dict[str, Parameter] = {}
+        self._offsets: dict[VNodeId, dict[str, tuple[int, str]]] = {}
+        self._merged: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
+        """The adapted matrices of the layer that was read last."""
         adapters = set(trained.adapters.values())
         for vnode, info in trained.vnodes.items():
+            adapted = {part.matrix for part in parts(trained, vnode)} if vnode in trained.adapters else set()
             for spec in () if vnode in adapters else info.parameters:
-                whole: _Rows = None
-                for node, rows in as_nodes(trained, vnode, spec, whole, lambda _, first, last: (first, last)):
-                    self._locations[f"{node}.{spec.name}"] = vnode, spec.name, rows
-        self._loaded: tuple[VNodeId | None, Mapping[str, Tensor]] = None, {}
+                whole = _LazyRows(
+                    spec.shape, partial(self._read_merged if spec.name in adapted else self._read, vnode, spec)
+                )
+                for node, rows in as_nodes(trained, vnode, spec, whole, _LazyRows.part):
+                    self._parameters[f"{node}.{spec.name}"] = rows
 
-    def __getitem__(self, key: str) -> Tensor:
-        vnode, name, rows = self._locations[key]
-        if self._loaded[0] != vnode:
-            self._loaded = None, {}
-            self._loaded = vnode, self._merged(vnode)
-            self._on_progress(len(self._seen) / len(self._files))
-        tensor = self._loaded[1][name]
-        return tensor if rows is None else tensor[slice(*rows)]
-
-    def _merged(self, vnode: VNodeId) -> dict[str, Tensor]:
-        tensors = self._tensors(vnode)
-        if (adapter := self._network.adapters.get(vnode)) is not None:
-            merged = merge_adapter(self._network, vnode, _arrays(tensors), _arrays(self._tensors(adapter)))
-            # Copied, because kernels may give other bits in memory that is not aligned like torch's own.
-            tensors |= {name: torch.tensor(array) for name, array in merged.items()}
-        return tensors
-
-    def _tensors(self, vnode: VNodeId) -> dict[str, Tensor]:
-        if vnode not in self._files:
-            raise ValueError(f"the weights of VNode {vnode} are missing")
-        expected = {f"param.{p.name}": (p.dtype, p.shape) for p in self._network.vnodes[vnode].parameters}
-        with Path(self._files[vnode]).open("rb") as file:
-            tensors = read_weights(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)), expected)
-        self._seen.add(vnode)
-        return {key.removeprefix("param."): tensor for key, tensor in tensors.items()}
+    def __getitem__(self, key: str) -> Parameter:
+        return self._parameters[key]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._locations)
+        return iter(self._parameters)
 
     def __len__(self) -> int:
-        return len(self._locations)
+        return len(self._parameters)
 
+    def _read_merged(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
+        if self._merged[0] != vnode:
+            self._merged = None, {}
+            layer, adapter = (
+                {
+                    each.name: self._read(owner, each, 0, each.shape[0])
+                    for each in self._network.vnodes[owner].parameters
+                }
+                for owner in (vnode, self._network.adapters[vnode])
+            )
+            self._merged = vnode, merge_adapter(self._network, vnode, layer, adapter)
+        return self._merged[1][spec.name][first:end]
 
-def _arrays(tensors: Mapping[str, Tensor]) -> dict[str, Array]:
-    return {name: (one.float() if one.itemsize == 2 else one).numpy() for name, one in tensors.items()}
+    def _read(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
+        if vnode not in self._offsets:
+            self._offsets[vnode] = self._locate(vnode)
+        (offset, dtype), row = self._offsets[vnode][spec.name], math.prod(spec.shape[1:])
+        rows = np.fromfile(
+            self._files[vnode], dtype, (end - first) * row, offset=offset + first * row * np.dtype(dtype).itemsize
+        )
+        return (rows if rows.itemsize > 2 else widened(rows)).reshape(end - first, *spec.shape[1:])
+
+    def _locate(self, vnode: VNodeId) -> dict[str, tuple[int, str]]:
+        """Validates the header of a VNode's file, and returns the offset and dtype of each parameter."""
+        if vnode not in self._files:
+            raise ValueError(f"the weights of VNode {vnode} are missing")
+        path, specs = (
+            Path(self._files[vnode]),
+            {f"param.{spec.name}": spec for spec in self._network.vnodes[vnode].parameters},
+        )
+        with path.open("rb") as file:
+            header, start = state_format.read_header(file.read(state_format.HEADER_BYTES_MOST))
+        for key in sorted({key for key in header if key.startswith("param.")} ^ specs.keys()):
+            raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
+        offsets = {}
+        for key, spec in specs.items():
+            match header[key]:
+                case {"dtype": str(dtype), "shape": shape, "data_offsets": [int(first), int(last)]} if (
+                    dtype in _DTYPES
+                    and shape == list(spec.shape)
+                    and 0 <= first <= last <= path.stat().st_size - start
+                    and last - first == spec.elements * state_format.ITEM_BYTES[dtype]
+                ):
+                    offsets[spec.name] = start + first, _DTYPES[dtype]
+                case other:
+                    raise ValueError(f"tensor {key!r} is {other}, expected floats of the shape {list(spec.shape)}")
+        return offsets

@@ -12,13 +12,16 @@ from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.positions import positions as positions_of
 
+KV_PAGE = 64
+"""Positions per page of the KV cache."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InferenceMemory:
     """Memory that a replica needs to serve a model, in bytes. Only the declared input length is required; more is used if it is free."""
 
     fixed: int
-    """Bytes that a replica needs besides its KV cache: for the weights, the interpreter and torch."""
+    """Bytes that a replica needs besides its KV cache: for the weights, the interpreter and its libraries."""
     position: int
     """Bytes of KV cache per token."""
     least: int
@@ -37,10 +40,10 @@ class InferenceMemory:
     def context(self, free_bytes: int) -> int:
         """The context length of a whole replica on a PNode with this much free memory.
 
-        Beyond the declared length, a sequence gets at most half of the KV cache: growing copies it, and it must not block all others.
+        Beyond the declared length, a sequence gets at most half of the KV cache, so that it does not block all others.
         """
-        tokens = self.cache_bytes(free_bytes) // self.position
-        return min(self.longest, max(kv_length(tokens // 2), min(self.declared, kv_length(tokens))))
+        pages = self.cache_bytes(free_bytes) // self.position // KV_PAGE
+        return min(self.longest, max(pages // 2 * KV_PAGE, min(self.declared, pages * KV_PAGE)))
 
 
 def memory(
@@ -56,7 +59,7 @@ def memory(
     weights, position = serving_bytes(network, precision, vnodes)
     position, declared, longest = max(position, 1), declared_length(network.definition), context or max_context(network)
     if positions:
-        least = most = positions + kv_capacity(longest)
+        least = most = positions
     else:
         least = 2 * kv_capacity(min(declared, limits.serving_positions_least))
         most = max(least + limits.max_num_seqs * kv_capacity(declared), 2 * kv_capacity(longest))
@@ -76,10 +79,5 @@ def max_context(network: Network) -> int:
 
 
 def kv_capacity(length: int) -> int:
-    """Returns the KV cache capacity, in tokens, for a sequence of ``length``: an eighth more, because growing a cache copies it."""
-    return length * 9 // 8 + 128
-
-
-def kv_length(capacity: int) -> int:
-    """Returns the longest sequence that a KV cache capacity holds: the inverse of :func:`kv_capacity`."""
-    return ((capacity - 128) * 8 + 7) // 9
+    """Returns the KV cache capacity, in tokens, for a sequence of ``length``: whole pages."""
+    return length + -length % KV_PAGE

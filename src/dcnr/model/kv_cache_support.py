@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, VNodeInfo
@@ -11,6 +11,35 @@ from dcnr.model.types import CATALOGUE
 
 ATTENTION = ("attention", "attention_head")
 """Node types that have a KV cache."""
+_BYTES = {"int8": (1, 2), "fp16": (2, 4), "float32": (4, 4)}
+"""Bytes per weight and per element of the KV cache, by precision."""
+SERVING_PRECISIONS = tuple(_BYTES)
+"""The precisions in which weights can be served, the default first."""
+MATRICES: Mapping[str, tuple[tuple[str, ...], ...]] = {
+    "embedder": (("weight",),),
+    "linear": (("weight",),),
+    **dict.fromkeys(ATTENTION, (("q.weight", "k.weight", "v.weight"), ("o.weight",))),
+}
+"""By node type, the matrices that are served in that precision, each as the parameters whose rows it has. All others are float32."""
+KERNEL_TYPES = frozenset(
+    {
+        *MATRICES,
+        "layernorm",
+        "rmsnorm",
+        "relu",
+        "gelu",
+        "silu",
+        "tanh",
+        "sigmoid",
+        "swiglu",
+        "softmax",
+        "scale",
+        "add",
+        "multiply",
+    }
+    | {"stack", "slice", "transpose", "broadcast", "dropout", "reshape"}
+)
+"""The node types that are served without torch (:mod:`dcnr.inference.layers`)."""
 
 
 def why_no_kv_cache(network: Network) -> str:
@@ -39,21 +68,39 @@ def _mixes(info: VNodeInfo) -> str:
     return f"of type {kind.name!r} mixes positions"
 
 
-def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
-    """Returns the bytes of the weights of ``vnodes`` (``None`` = all) for inference, and the bytes of their float32 KV cache per token.
+def has_kernel(info: VNodeInfo) -> bool:
+    """Whether a VNode is served by native kernels. Others run in torch."""
+    kind = CATALOGUE[info.node.type]
+    computes_integers = kind.name in ("add", "multiply") and info.outputs[0].dtype == "int64"
+    return kind.name in KERNEL_TYPES and not kind.package and not computes_integers
 
-    ``network``: the model as rewritten for serving. ``precision``: that of the weights, ``fp16`` or ``float32``.
+
+def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
+    """Returns the bytes of the weights of ``vnodes`` (``None`` = all) for inference, and the bytes of their KV cache per token.
+
+    ``network``: the model as rewritten for serving. ``precision``: one of :data:`SERVING_PRECISIONS`.
     """
-    size = 2 if precision == "fp16" else 4
-    weights = position = 0
+    weight_bytes, cache_bytes = _BYTES[precision]
+    sizes: dict[tuple[VNodeId, tuple[str, ...], bool], int] = {}
+    position = 0
     for vnode in network.upstream([network.results[0].node_id]) if vnodes is None else vnodes:
         info = network.vnodes[vnode]
         kind = CATALOGUE[info.node.type]
-        weights += size * sum(spec.elements for spec in info.parameters)
-        if info.tied_to is not None:  # A matrix multiplication needs another layout than a lookup: two copies.
-            shared = (spec for spec in network.vnodes[info.tied_to].parameters if spec.name == kind.tensor)
-            weights += size * sum(spec.elements for spec in shared)
+        specs = {spec.name: (vnode, spec) for spec in info.parameters}
+        if info.tied_to is not None:  # Tied VNodes of one stage share their matrix.
+            shared = network.vnodes[info.tied_to].parameters
+            specs |= {spec.name: (info.tied_to, spec) for spec in shared if spec.name == kind.tensor}
+        for names in MATRICES.get(kind.name, ()) if has_kernel(info) else ():
+            if parts := [specs.pop(name) for name in names if name in specs]:
+                rows, width = _padded(sum(spec.shape[0] for _, spec in parts), 32), parts[0][1].shape[1]
+                # A float32 scale for every 64 weights of a row, and two numbers for each column.
+                sizes[parts[0][0], names, True] = rows * _padded(width, 64) // 64 * (64 * weight_bytes + 4) + 8 * width
+        sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
         if kind.name in ATTENTION and not kind.package:
             heads = integer(info.settings, "num_kv_heads") if "num_kv_heads" in info.settings else 1
-            position += 8 * heads * integer(info.settings, "head_dim")
-    return weights, position
+            position += 2 * heads * (cache_bytes * _padded(integer(info.settings, "head_dim"), 32) + 4)
+    return sum(sizes.values()), position
+
+
+def _padded(size: int, block: int) -> int:
+    return size + -size % block

@@ -18,6 +18,9 @@ Settings = Mapping[str, ConfigValue]
 
 DTYPE_OF: Final[Mapping[str, str]] = {"float32": "float32", "float64": "float64", "bf16": "bfloat16"}
 """Precisions as named in files, with the dtype of their tensors."""
+LLAMA3_TURNS: Final = (1.0, 4.0)
+YARN_TURNS: Final = (1.0, 32.0)
+"""Bounds of RoPE scaling in all published models: frequencies with fewer turns in the original context are low, with more are high."""
 PRECISIONS: Final = tuple(DTYPE_OF)
 FLOATING: Final = frozenset(DTYPE_OF.values())
 DTYPE_BYTES: Final[Mapping[str, int]] = {"float32": 4, "float64": 8, "bfloat16": 2, "int64": 8}

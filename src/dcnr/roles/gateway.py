@@ -32,7 +32,7 @@ def run_gateway(
     """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
 
     ``keys``: API keys, of which every request needs one; () = none does. ``hosts``: further host names that clients may use if ``listen``
-    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready``
+    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``. ``ready``
     is called with the address, unless this is a child of `dcnr up`.
     """
     from dcnr.gateway.middleware import Access

@@ -185,10 +185,8 @@ class PNodeProcess:
 
     def _serving_processes(self) -> ServingProcesses:
         program = PROGRAM, [str(serving_threads(self.options.serving_threads))], dict(os.environ), sys.stderr
-        # Portable kernels are slower, and a process that has loaded them cannot switch to others.
-        start = partial(FORK_SERVERS.popen_alike, *program)
-        if self.options.portable:
-            start = partial(FORK_SERVERS.popen, *program, None)
+        # A new program, because the fork servers have loaded torch.
+        start = partial(FORK_SERVERS.popen, *program, None)
         signing = None if self.member is None else partial(sign, self.folder.key)
         return ServingProcesses(self.folder, LIMITS, start, self.worker.yield_processor, signing)
 

@@ -1,7 +1,7 @@
 """Entry point of a serving process, which runs the inference engine for one model or one pipeline stage of it.
 
 ``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.inference.processes`) closes its standard
-input to end it. It is a separate process because the number of threads changes bits, and so that a token never waits for a training task.
+input to end it. It is a separate process so that a token never waits for a training task, and a crash of a kernel ends nothing else.
 """
 
 from __future__ import annotations
@@ -24,8 +24,11 @@ from dcnr.inference.pipes import Pipes
 from dcnr.runtime import frames
 
 if TYPE_CHECKING:
+    from dcnr.inference.compiler import Backend
     from dcnr.inference.loop import Codec
     from dcnr.model.network import Network
+
+KERNELS = "DCNR_KERNELS"
 
 
 def main() -> int:
@@ -49,30 +52,43 @@ def _read_frames(pipes: Pipes) -> None:
 
 def _serve(pipes: Pipes) -> None:
     from dcnr.compute import environment
+    from dcnr.inference.loop import EngineLoop, run_later_stage
+    from dcnr.inference.model_runner import load
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.model.io import node_packages
 
+    codec = protobuf_codec()
     settings = json.loads(pipes.inbox.get()[2])
     node_packages.install()
     written = analyse(from_canonical_json(settings["definition"].encode()))
     most = int(sys.argv[1])
     while most > settings.get("threads", 0) > 0:
-        most //= 2  # Powers of two keep the number of serving classes small.
-    environment.prepare(threads_for(written, most), forked=True)
-    from dcnr.inference.loop import EngineLoop, run_later_stage
-    from dcnr.inference.model_runner import load
-
-    runner = load(written, settings, lambda share: pipes.report({"prepared": share}))
+        most //= 2  # Powers of two keep the number of torch's serving classes small.
+    backend = chosen_backend(settings["precision"], threads_for(written, most))
+    if backend.fallback:
+        consequence = "it is served by torch, which is slower, and only machines like this one give the same tokens"
+        # With the progress, so that an older PNode ignores it.
+        pipes.report(
+            {"prepared": 0.0, "warning": f"the native kernels are not used: {backend.fallback}; {consequence}"}
+        )
+    runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
     environment.return_freed_memory()
     if runner.stage:
         run_later_stage(runner, pipes)
     else:
-        EngineLoop(runner, pipes, protobuf_codec()).run()
+        EngineLoop(runner, pipes, codec).run()
+
+
+def chosen_backend(precision: str, threads: int) -> Backend:
+    """The tested kernels for this CPU, or for the target that the environment variable :data:`KERNELS` names."""
+    from dcnr.inference.serving_class import find_backend
+
+    return find_backend(precision, threads, os.environ.get(KERNELS) or "native")
 
 
 def threads_for(written: Network, most: int) -> int:
-    """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences the bits of the logits."""
+    """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences only the bits of torch."""
     return min(most, 1 + written.parameter_count // LIMITS.parameters_per_serving_thread)
 
 

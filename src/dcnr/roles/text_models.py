@@ -137,7 +137,7 @@ class TextModels:
         precision: str = "",
         warn: Callable[[str], None] = logger.warning,
     ) -> None:
-        """``precision``: of the weights, ``fp16`` or ``float32``. ``warn`` is called once for each release that should be imported again."""
+        """``precision``: of the weights, as in ``Client.answers``. ``warn`` is called once for each release that should be imported again."""
         self._client, self._templates, self._precision, self._warn = client, templates, precision, warn
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
@@ -177,7 +177,7 @@ class TextModels:
             return context
         if network not in self._networks:
             self._networks[network] = await asyncio.to_thread(analysed, (await self._client.network(network))[1])
-        return expected_context(self._networks[network], self._precision or "fp16", nodes, self._client.limits)
+        return expected_context(self._networks[network], self._precision or "int8", nodes, self._client.limits)
 
     async def model(self, name: str) -> TextModel:
         model = await self._model(name)

@@ -17,6 +17,7 @@
     retained/<session>/<step>/<sha256>         received tensors, kept for auditors; emptied at each start
     sockets/<number>                           local ends of tunnels to peers behind relays; emptied at each start
     serving/<sha256>.safetensors               the weight cache: releases and served checkpoints (:mod:`dcnr.system.weight_files`)
+    serving/<hash>.packed                      a served model's weights in the layout of the kernels
     tables/<sha256>                            cached shards of remote tables
 
 :mod:`dcnr.pnode.home` decides what is deleted. Temporary files of a killed process are deleted at the next start.
@@ -43,6 +44,7 @@ from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
 from dcnr.runtime.durable import pieces, replace_durably, replacing
+from dcnr.runtime.ports import PACKED
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
 from dcnr.system.weight_files import WeightFiles
@@ -222,7 +224,7 @@ class HomeFolder:
                 session, age_s = SessionId(folder.name), time.time() - folder.stat().st_mtime
                 ages_s[session] = min(age_s, ages_s.get(session, age_s))
         weights, shards = (
-            tuple(Sha256(file.stem) for file in cached_files(self.path / kind) if file.suffix != ".part")
+            tuple(Sha256(file.stem) for file in cached_files(self.path / kind) if file.suffix not in (".part", PACKED))
             for kind in CACHES
         )
         return HomeScanned(sessions=ages_s, weights=weights, shards=shards, problem=self._problem())
@@ -242,6 +244,7 @@ class HomeFolder:
         for sha256 in objects:
             _object(self.path / "serving", sha256).unlink(missing_ok=True)
             (self.path / "tables" / sha256).unlink(missing_ok=True)
+        self.weights.drop_orphans()
 
     @staticmethod
     def _read(folder: Path, sha256: Sha256) -> bytes | None:

@@ -1,6 +1,7 @@
 """The files of a PNode's weight cache: the objects of releases and of served checkpoints, shared by all sessions and kept across restarts.
 
 ``<sha256>.safetensors`` is a complete object, whose hash is checked before every use. ``<sha256>.part`` collects the pieces of one.
+``<hash>.packed`` has a model's weights as serving processes map them, after a line with the names of the files that it was made from.
 :mod:`dcnr.pnode.weight_cache` decides what is downloaded and what is in use.
 """
 
@@ -10,6 +11,7 @@ import errno
 import hashlib
 import os
 import shutil
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -18,13 +20,15 @@ from dcnr.config import LIMITS
 from dcnr.errors import CorruptObject
 from dcnr.ids import Sha256
 from dcnr.model.memory import mb
-from dcnr.runtime.durable import pieces, replacing
-from dcnr.runtime.ports import Content
+from dcnr.runtime.durable import TEMPORARY, pieces, replacing
+from dcnr.runtime.ports import PACKED, Content
 from dcnr.session.dataset import is_sha256
 from dcnr.session.pieces import Piece
 from dcnr.system.home_cleanup import cached_files
 
 _WHOLE, _PARTIAL = ".safetensors", ".part"
+_HEADER_BYTES = 16 << 20
+"""Bound on the first line of packed weights, which has 77 bytes for each VNode."""
 _SPARE_BYTES = 1 << 30
 """Free disk space that the cache leaves for snapshots and other programs, as long as it has unused objects to evict."""
 
@@ -89,13 +93,14 @@ class WeightFiles:
             if self.nearby is not None and not self.path(sha256).exists():
                 with suppress(OSError):  # It is no release, or the store is on another file system.
                     os.link(self.nearby / self.path(sha256).name, self.path(sha256))
+        self.drop_orphans()
         for sha256 in keep:
             with suppress(OSError):
                 os.utime(self.path(sha256))  # Mark it as recently used.
         missing = {sha256: size for sha256, size in wanted.items() if not self.path(sha256).exists()}
         needed, total, unused = sum(missing.values()), sum(missing.values()), []
         for file, stat in self._files():
-            if file.suffix == _WHOLE:
+            if file.suffix != _PARTIAL:
                 total += stat.st_size
                 unused += [(file, stat.st_size)] if file.stem not in keep else []
             elif file.stem in missing:
@@ -111,6 +116,19 @@ class WeightFiles:
             return f"the disk of its home folder is too full for the model: its weights need {mb(needed)}, and {mb(free)} are free"
         return ""
 
+    def drop_orphans(self) -> None:
+        """Deletes packed weights if a file that they were made from is gone, or if their serving process ended while it wrote them."""
+        for file in self._folder.glob(TEMPORARY.format(f"*{PACKED}")):
+            with suppress(OSError):
+                if time.time() - file.stat().st_mtime > LIMITS.engine_step_s:
+                    file.unlink()
+        files = cached_files(self._folder)
+        present = {file.name for file in files}
+        for file in (file for file in files if file.suffix == PACKED):
+            with suppress(OSError), file.open(encoding="latin-1") as packed:
+                if not present.issuperset(packed.readline(_HEADER_BYTES).split()):
+                    file.unlink()
+
     def _free_bytes(self) -> int:
         return shutil.disk_usage(self._folder).free
 
@@ -119,7 +137,7 @@ class WeightFiles:
         files = []
         for file in cached_files(self._folder):
             with suppress(OSError):  # It has just been deleted.
-                files += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL) else []
+                files += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL, PACKED) else []
         return sorted(files, key=lambda each: each[1].st_mtime_ns)
 
 

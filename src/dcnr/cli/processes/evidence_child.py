@@ -24,6 +24,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.io import node_packages
+from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 from dcnr.model.network import Network
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
@@ -190,17 +191,14 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
-    """Regenerates a disputed inference response. Returns this machine's numeric class for inference and, if it matches, the tokens."""
-    from dcnr.compute import environment
-
-    environment.prepare(threads)
+    """Regenerates a disputed inference response. Returns this machine's serving class and, if it matches, the tokens."""
     from dcnr.inference.engine import Engine
     from dcnr.inference.model_runner import load
-    from dcnr.inference.serving_class import find_kernels
+    from dcnr.roles.serving import chosen_backend
 
-    answer, serving_class = evidence.answer, find_kernels(evidence.precision).serving_class
-    if serving_class != answer.serving_class:
-        return {"serving_class": serving_class}
+    if evidence.precision not in SERVING_PRECISIONS:
+        raise ComputeError(f"this version does not know the precision {evidence.precision!r:.40}")
+    answer = evidence.answer
     ask = answer.question
     with tempfile.TemporaryDirectory(prefix="dcnr-weights-") as folder:
         for sha256, data in objects.items():
@@ -210,11 +208,15 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
             "files": {vnode: str(Path(folder) / sha256) for vnode, sha256 in evidence.states.items()},
             "precision": evidence.precision,
             "vocabulary": answer.vocabulary,
-            "positions": 2 * kv_capacity(len(ask.prompt)),
+            "positions": kv_capacity(len(ask.prompt)),
             "parts": (),
             "part": 0,
         }
-        model = load(analyse(from_canonical_json(evidence.definition)), request)
+        model = load(
+            analyse(from_canonical_json(evidence.definition)), request, chosen_backend(evidence.precision, threads)
+        )
+    if (serving_class := model.serving_class) != answer.serving_class:
+        return {"serving_class": serving_class}
     engine = Engine(
         slots=range(1),
         kv_tokens=model.kv_tokens,

@@ -7,7 +7,7 @@ serve until then. A name without subscribers causes no work.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -15,14 +15,15 @@ from dcnr.errors import DCNRError, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
+from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.replica_placement import default_precision
 from dcnr.orchestrator.inference.replicas import ModelVersion, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
-PRECISIONS = ("fp16", "float32")
 _View = tuple[Any, ...]
 """Summary of a model's replicas, by which changes are found that subscribers must hear of. It starts with the model version's id."""
 
@@ -33,6 +34,7 @@ class _Subscription:
 
     name: str
     precision: str
+    """As the clients have asked for it; '' = the default, which depends on the PNodes."""
     served: ReplicaSet
     next: ReplicaSet | None = None
     """The replica set of newer weights, until it can take over."""
@@ -60,16 +62,16 @@ class ServedModels:
 
     async def follow(self, request: int, message: m.FollowReplicas, find: FindVersion) -> None:
         """Streams a model's replicas to a client, now and after every change. Raises the errors of ``find``, and :class:`UsageError`."""
-        precision = message.precision or PRECISIONS[0]
-        if precision not in PRECISIONS:
+        precision = message.precision
+        if precision and precision not in SERVING_PRECISIONS:
             raise UsageError(
-                f"precision: expected {' or '.join(PRECISIONS)}, found {precision!r}", argument="precision"
+                f"precision: expected one of {', '.join(SERVING_PRECISIONS)}, found {precision!r}", argument="precision"
             )
         key = message.target, precision
         if key not in self._subscriptions:
             self._resolving.add(request)
             try:
-                weights = await find(*key)
+                weights = await self._resolve(*key, find)
             finally:
                 connected = request in self._resolving
                 self._resolving.discard(request)
@@ -89,6 +91,13 @@ class ServedModels:
             self.reconcile()
         else:
             self._reconcile_regularly()
+
+    async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
+        weights = await find(name, precision)
+        return replace(weights, precision=self._precision(precision, weights))
+
+    def _precision(self, asked: str, weights: ModelVersion) -> str:
+        return asked or default_precision(weights.owner.written.parameter_count, self._effects)
 
     def gone(self, request: int) -> None:
         """Unsubscribes a client that has closed its stream."""
@@ -132,11 +141,14 @@ class ServedModels:
             if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
             newest = subscription.next or subscription.served
-            rest_s = 0.0 if newest.weights.released or newest.failing else limits.serving_renewal_s
+            unfit = newest.failing or newest.weights.precision != self._precision(
+                subscription.precision, newest.weights
+            )
+            rest_s = 0.0 if newest.weights.released or unfit else limits.serving_renewal_s
             if self._effects.now - subscription.renewed_at < rest_s:
                 continue
             try:
-                weights = await find(subscription.name, subscription.precision)
+                weights = await self._resolve(subscription.name, subscription.precision, find)
             except UnknownName as error:
                 self._end(subscription, error)
                 return

@@ -13,12 +13,14 @@ from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
+from dcnr.session.recipe import INFERENCE, INT8, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
 _TOKEN_BYTES: Final = 200
 """Bytes on the wire per streamed token, with the overhead of its message."""
+_INT8_BYTES: Final = 1.5
+"""Rough bytes per parameter of an int8 replica, with its least KV cache."""
 _DECODE_EFFICIENCY: Final = 0.1
 """Share of its GFLOP/s that a PNode is assumed to reach in decoding, where each token reads all weights, until a speed is measured. It is
 the same for all PNodes, so it only weighs their speed against their latency."""
@@ -38,6 +40,8 @@ class ReplicaNeeds:
     """Floating-point operations per token."""
     lora: bool = False
     """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
+    int8: bool = False
+    """Whether the weights are served as int8, which an older PNode does not know."""
     node_types: frozenset[str]
     memory: InferenceMemory
 
@@ -55,6 +59,17 @@ class ReplicaNeeds:
     def context_class(self, context: int) -> int:
         """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
         return ((self.memory.longest - 1) // max(context, 1)).bit_length()
+
+
+def default_precision(parameters: int, effects: Effects) -> str:
+    """The precision of a model whose clients ask for none: int8, unless only older PNodes, which have fp16, could serve it."""
+    nodes = [node for node in effects.nodes.values() if node.usable and not (node.leaving or node.quarantine)]
+    if all(INT8 in node.capabilities.features for node in nodes):
+        return "int8"
+    offers = [node.capabilities for node in nodes if INT8 in node.capabilities.features and trusts(effects, node)]
+    # Their whole memory counts, so that the precision does not change whenever a session takes some.
+    room = sum(max(0, offer.memory_bytes - effects.limits.serving_overhead_bytes) for offer in offers)
+    return "int8" if room > _INT8_BYTES * parameters else "fp16"
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
@@ -116,6 +131,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "too old to serve models, upgrade it"
     if need.lora and LORA not in node.capabilities.features:
         return "too old to serve LoRA adapters, upgrade it"
+    if need.int8 and INT8 not in node.capabilities.features:
+        return "too old to serve int8 weights, upgrade it or ask for fp16"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:
         return "without the node types of this model, install the version or package that has them"

@@ -16,7 +16,7 @@ from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
-from dcnr.model.inference_memory import kv_capacity, memory
+from dcnr.model.inference_memory import memory
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.community.rules import trusts
@@ -73,6 +73,7 @@ class ModelVersion:
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least,
             lora=bool(self.owner.network.adapters),
+            int8=self.precision == "int8",
             flops=2 * network.parameter_count,
             node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
             memory=size,
@@ -403,7 +404,7 @@ class ReplicaSet:
                 vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
                 name=weights.name,
                 parts=replica.parts,
-                positions=len(replica.parts) * kv_capacity(replica.context),
+                positions=len(replica.parts) * weights.layout.capacity(replica.context) if replica.parts else 0,
                 context=replica.context if replica.parts else weights.need.memory.longest,
                 # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
                 threads=effects.nodes[host].capabilities.threads if self.batch_replicas else 0,

@@ -10,7 +10,7 @@ from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.inference_memory import kv_capacity, kv_length
+from dcnr.model.inference_memory import KV_PAGE, kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
@@ -38,14 +38,23 @@ class ModelLayout:
     """The model's declared input length, in tokens."""
     row_bytes: int
     """Bytes of activations per token that go from one stage to the next."""
+    paged: bool
+    """Whether all PNodes that can serve the model have a paged KV cache. Older ones need an eighth more, and a copy when a sequence grows."""
+
+    def capacity(self, length: int) -> int:
+        """The KV cache that a stage needs for one sequence of ``length``, in tokens."""
+        return kv_capacity(length) if self.paged else length * 9 // 8 + 128
 
     def cached(self, parts: int, limits: Limits) -> int:
-        """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage,
-        and one for the copy that growing makes."""
-        return (parts + 1) * kv_capacity(min(self.declared, limits.serving_positions_least))
+        """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage."""
+        return (parts + (not self.paged)) * self.capacity(min(self.declared, limits.serving_positions_least))
+
+    def context(self, parts: int, cached: int) -> int:
+        """The longest sequence for which each of ``parts`` stages has room in a KV cache of ``cached`` tokens."""
+        return cached // parts // KV_PAGE * KV_PAGE if self.paged else ((cached // (parts + 1) - 128) * 8 + 7) // 9
 
     def size(self, first: int, last: int, cached: int) -> int:
-        """Bytes that a stage needs, as in :func:`dcnr.model.inference_memory.memory`, without the overhead of a process."""
+        """Bytes that a stage needs at most, without the overhead of a process."""
         position = max(self.position[last] - self.position[first], 1)
         return self.weights[last] - self.weights[first] + position * cached
 
@@ -71,6 +80,7 @@ def layout_of(network: Network, precision: str) -> ModelLayout:
         weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
         declared=declared_length(network.definition),
+        paged=precision == "int8",
     )
 
 
@@ -136,7 +146,7 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
                 # Half of what exceeds the minimum stays free for training.
                 spare_bytes = (free[peer] - layout.size(first, last, cached)) // 2
                 more = spare_bytes // max(layout.position[last] - layout.position[first], 1)
-                context = min(context, kv_length((cached + more) // (count + 1)))
+                context = min(context, layout.context(count, cached + more))
             return Split(parts=tuple(parts), context=context)
     return None
 

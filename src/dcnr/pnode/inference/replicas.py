@@ -12,7 +12,7 @@ from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Se
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import max_context, memory
-from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.kv_cache_support import SERVING_PRECISIONS, why_no_kv_cache
 from dcnr.model.memory import mb
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
@@ -150,6 +150,8 @@ class LocalReplicas:
             reason = why_no_kv_cache(network)
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
+            if message.precision not in SERVING_PRECISIONS:
+                reason = f"this PNode does not know the precision {message.precision!r:.40}, upgrade it"
             if message.parts and part is None:
                 reason = "no pipeline stage of the model is for this PNode"
         except (DCNRError, ValueError, KeyError, TypeError) as error:

@@ -1,0 +1,145 @@
+"""Floating-point functions for kernels, built only from operations that IEEE 754 defines exactly. No math library is called."""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from dcnr.inference.kernels.language import (
+    F16,
+    F32,
+    F64,
+    I16,
+    I32,
+    I64,
+    Array,
+    Value,
+    Variable,
+    constant,
+    intrinsic,
+    select,
+    target,
+    zeros,
+)
+
+INT16_RANGE: Final = 32_000.0
+"""The magnitude to which values are scaled for int16, with room for rounding."""
+LEAST_SCALE: Final = 1e-18
+"""Lower bound of quantization scales. It keeps zero out of divisions, and the product of two scales a normal number."""
+_ROUND: Final = 1.5 * 2**23
+"""Adding this to a float32 leaves the nearest integer in the low bits."""
+_LN2_HIGH: Final = 355 / 512
+"""The first bits of ln 2, whose products with small integers are exact."""
+_LN2: Final = 0.6931471805599453
+_EXP_RANGE: Final = (-60.0, 80.0)
+_ERFC: Final = (0.3275911, (1.061405429, -1.453152027, 1.421413741, -0.284496736, 0.254829592, 0.0))
+"""Abramowitz and Stegun, formula 7.1.26, whose error is below 1.5e-7."""
+
+
+def at_least(x: Value, bound: Value | float) -> Value:
+    """The larger of two values. A NaN in ``x`` stays."""
+    return select(x < bound, bound, x)
+
+
+def at_most(x: Value, bound: Value | float) -> Value:
+    return select(x > bound, bound, x)
+
+
+def fold(x: Value, combine: Callable[[Value, Value], Value] = operator.add) -> Value:
+    """Reduces a vector to a scalar in a fixed order: its halves are combined until one lane is left."""
+    while x.lanes > 2:
+        half = x.lanes // 2
+        x = combine(x.pick(range(half)), x.pick(range(half, 2 * half)))
+    return combine(x[0], x[1])
+
+
+def total(x: Array, term: Callable[[Value], Value]) -> Value:
+    """The sum of ``term(at)`` over the chunks of ``x``, in a fixed order."""
+    sums = Variable(zeros())
+    for at in x.chunks():
+        sums.add(term(at))
+    return fold(sums.get())
+
+
+def largest_magnitude(x: Array, term: Callable[[Value], Value]) -> Value:
+    """The largest absolute value of ``term(at)`` over the chunks of ``x``. Bits are compared as integers, so that a NaN wins."""
+    largest = Variable(zeros(I32))
+    for at in x.chunks():
+        largest.set(at_least(largest.get(), term(at).view(I32) & 0x7FFFFFFF))
+    return fold(largest.get(), at_least).view(F32)
+
+
+def sqrt(x: Value) -> Value:
+    return intrinsic("sqrt.f32", F32, 1, x)
+
+
+def square(x: Value) -> Value:
+    return x * x
+
+
+def int16_scale(magnitude: Value) -> Value:
+    """The quantization scale that maps ``magnitude`` to :data:`INT16_RANGE`."""
+    return at_least(magnitude / INT16_RANGE, LEAST_SCALE)
+
+
+def to_int16(x: Value) -> Value:
+    """Rounds to the nearest integer, ties to even."""
+    return (x + _ROUND).view(I32).cast("trunc", I16)
+
+
+def _polynomial(x: Value, coefficients: Sequence[float]) -> Value:
+    result = constant(coefficients[0], F32)
+    for coefficient in coefficients[1:]:
+        result = result * x + coefficient
+    return result
+
+
+def exp(x: Value) -> Value:
+    """e to the power of ``x``, within 3e-7 of its size: a power of two times a Taylor polynomial. It is 0 below -60, and saturates at 80."""
+    least, most = _EXP_RANGE
+    clamped = at_most(at_least(x, least), most)
+    shifted = clamped * (1 / _LN2) + _ROUND
+    power = shifted - _ROUND
+    rest = clamped - power * _LN2_HIGH - power * (_LN2 - _LN2_HIGH)
+    series = _polynomial(rest, [1 / math.factorial(order) for order in range(6, -1, -1)])
+    return select(x < least, 0.0, series * ((shifted.view(I32) + 127) << 23).view(F32))
+
+
+def sigmoid(x: Value) -> Value:
+    return select(x < _EXP_RANGE[0], 0.0, 1.0 / (1.0 + exp(0.0 - x)))
+
+
+def normal_cdf(x: Value) -> Value:
+    step, coefficients = _ERFC
+    z = select(x < 0.0, 0.0 - x, x) * math.sqrt(0.5)
+    tail = 0.5 * _polynomial(1.0 / (1.0 + step * z), coefficients) * exp(0.0 - z * z)
+    return select(x < 0.0, tail, 1.0 - tail)
+
+
+def widen(x: Value) -> Value:
+    """Converts finite fp16 values to float32, exactly."""
+    if x.kind != F16:
+        return x
+    if target().fma:
+        return x.cast("fpext", F32)
+    bits = x.view(I16).cast("zext", I32)
+    magnitude = bits & 0x7FFF
+    normal, subnormal = ((magnitude << 13) + (112 << 23)).view(F32), magnitude.cast("sitofp", F32) * 2.0**-24
+    return (select(magnitude < 0x400, subnormal, normal).view(I32) | (bits & 0x8000) << 16).view(F32)
+
+
+def fma(a: Value, b: Value, c: Value) -> Value:
+    """``a * b + c`` for float32 vectors, rounded once. Without the instruction, the float64 sum is rounded to odd, which makes the second
+    rounding harmless (Boldo and Melquiond, 2008)."""
+    if target().fma:
+        return intrinsic(f"fma.v{a.lanes}f32", F32, a.lanes, a, b, c)
+    product, addend = a.cast("fpext", F64) * b.cast("fpext", F64), c.cast("fpext", F64)
+    rounded = product + addend
+    part = rounded - product
+    # Knuth's error of the sum, with the sign that says whether the exact sum is further from zero.
+    beyond = ((product - (rounded - part)) + (addend - part)) * rounded
+    too_far, inexact = beyond < 0.0, (beyond < 0.0) | (beyond > 0.0)
+    odd = (rounded.view(I64) + too_far.cast("sext", I64)) | inexact.cast("zext", I64)
+    return odd.view(F64).cast("fptrunc", F32)

@@ -1,0 +1,123 @@
+"""Dot products of a few rows with a panel of columns: the inner loop of matrix multiplications and of attention.
+
+It is the only code that differs between targets. Each lane holds one column's sum. Integer sums cannot overflow, so their order is free;
+float sums go through the elements one by one.
+
+A *panel* holds :data:`PANEL` columns as [length / pair, PANEL, pair], where ``pair`` is 2 for integers and 1 for floats. Its steps along
+the first axis lie in turn in one or more *planes*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dcnr.inference.kernels.arithmetic import fma, widen
+from dcnr.inference.kernels.language import (
+    BYTES,
+    F32,
+    I8,
+    I16,
+    I32,
+    LANES,
+    Array,
+    Index,
+    Value,
+    Variable,
+    concatenate,
+    emit,
+    intrinsic,
+    loop,
+    moved,
+    prefetch,
+    target,
+    when,
+    zeros,
+)
+
+PANEL: Final = LANES
+_CACHE_LINE: Final = 64
+_PMADDWD: Final = {16: "x86.sse2.pmadd.wd", 32: "x86.avx2.pmadd.wd", 64: "x86.avx512.pmaddw.d.512"}
+"""The instruction that multiplies int16 values and adds the products in pairs, by the bytes of a register."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prefetcher:
+    """The next address to prefetch, in the first plane, and the bytes by which it advances in each round through the planes."""
+
+    pointer: Variable
+    pace_bytes: Index
+
+
+def pair_of(kind: str) -> int:
+    """The number of consecutive elements of a column that are adjacent in a panel of this type."""
+    return 2 if kind in (I8, I16) else 1
+
+
+def step_bytes(kind: str) -> int:
+    return PANEL * pair_of(kind) * BYTES[kind]
+
+
+def most_rows() -> int:
+    """The number of rows whose sums fit into the target's registers, at two registers each."""
+    return {64: 8, 32: 6, 16: 4}[target().vector_bytes]
+
+
+def cases(count: Value, possible: Sequence[int]) -> Iterator[int]:
+    """A switch: the body of ``for rows in cases(..)`` is traced for each possible value of ``count``."""
+    for case in possible:
+        with when(count.equals(case)):
+            yield case
+
+
+def dots(planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefetcher) -> list[Value]:
+    """Returns, for each row, its dot products with the columns of a panel as float32 [PANEL].
+
+    ``planes``: [planes, ..] of int8 or int16, for rows of int16; or of fp16 or float32, for rows of float32. ``length`` is rounded up to a
+    whole round through the planes.
+    """
+    integers, pair, count = rows[0].kind == I16, pair_of(planes.kind), planes.shape[0]
+    assert integers == (pair == 2)
+    assert isinstance(count, int)
+    # Columns per register. If the sums of all columns do not fit into the registers, the panel is read in several passes.
+    columns = target().vector_bytes // 4
+    registers = min(PANEL // columns, {1: 8, 2: 4}.get(len(rows), 2))
+    passes = PANEL // (columns * registers)
+    results: list[list[Value]] = [[] for _ in rows]
+    for first in range(0, PANEL, columns * registers):
+        lanes = columns if target().x86 else columns * pair
+        sums = [[Variable(zeros(I32 if integers else F32, lanes)) for _ in range(registers)] for _ in rows]
+        for turn in loop(0, (length + (count * pair - 1)) // (count * pair)):
+            for plane in range(count):
+                ahead = Array(prefetcher.pointer.get(), planes.kind, planes.shape, planes.stride)[plane].pointer
+                for offset in range(0, step_bytes(planes.kind) // passes, _CACHE_LINE):
+                    prefetch(moved(ahead, offset))
+                starts = (turn * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
+                weights = [planes[plane].load(start, columns * pair) for start in starts]
+                weights = [part.cast("sext", I16) if part.kind == I8 else widen(part) for part in weights]
+                for row, row_sums in zip(rows, sums, strict=True):
+                    # Four bytes of the row: a float32, or a pair of int16.
+                    word = Array(row.pointer, I32, ()).load(turn * count + plane).splat(columns).view(row.kind)
+                    for part, part_sums in zip(weights, row_sums, strict=True):
+                        part_sums.set(_accumulate(part_sums.get(), part, word))
+            prefetcher.pointer.set(moved(prefetcher.pointer.get(), (prefetcher.pace_bytes + (passes - 1)) // passes))
+        for result, row_sums in zip(results, sums, strict=True):
+            result += (_finished(part_sums.get(), columns) for part_sums in row_sums)
+    return [concatenate(result) for result in results]
+
+
+def _accumulate(sums: Value, weights: Value, x: Value) -> Value:
+    if x.kind == F32:
+        return fma(weights, x, sums)
+    if not target().x86:
+        return sums + weights.cast("sext", I32) * x.cast("sext", I32)
+    sums += intrinsic(_PMADDWD[target().vector_bytes], I32, sums.lanes, weights, x)
+    # An empty instruction. It keeps LLVM from regrouping the sums, for which the registers would not suffice.
+    return emit(f'call {sums.type} asm sideeffect "", "=v,0"({sums})', sums.kind, sums.lanes)
+
+
+def _finished(sums: Value, columns: int) -> Value:
+    if sums.lanes > columns:
+        sums = sums.pick(range(0, sums.lanes, 2)) + sums.pick(range(1, sums.lanes, 2))
+    return sums if sums.kind == F32 else sums.cast("sitofp", F32)

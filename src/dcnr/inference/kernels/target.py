@@ -1,0 +1,99 @@
+"""The instruction sets for which kernels are generated, and the compilation of LLVM IR with llvmlite."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dcnr.errors import Unavailable, UsageError
+
+NATIVE: Final = "native"
+_AVX2: Final = ("avx2", "fma", "f16c", "bmi", "bmi2", "lzcnt", "movbe")
+_LEVELS: Final = {
+    "sse2": ("x86-64", ("sse2",)),
+    "avx2": ("x86-64-v3", _AVX2),
+    "avx512": ("x86-64-v4", (*_AVX2, "avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")),
+}
+"""LLVM's CPU name for each level of x86, and the features that a machine needs to run its code."""
+TARGETS: Final = (NATIVE, *_LEVELS, "generic")
+"""``native`` uses all that this CPU has. ``generic`` is the code for CPUs other than x86, such as ARM, compiled for this one."""
+
+_engines: list[Any] = []
+"""LLVM's execution engines, which own the machine code. They are never freed, because programs hold its bare addresses."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """An instruction set. It decides how fast a kernel is, and never what it computes."""
+
+    name: str
+    cpu: str
+    features: str
+    vector_bytes: int
+    x86: bool
+    """Whether x86 intrinsics are used."""
+    fma: bool
+    """Whether the CPU has fused multiply-add and converts fp16. Otherwise both are emulated exactly."""
+
+
+@functools.cache
+def _llvm() -> Any:
+    try:
+        llvm = importlib.import_module("llvmlite.binding")
+        llvm.initialize_native_target()
+        llvm.initialize_native_asmprinter()
+        llvm.check_jit_execution()
+    except (ImportError, OSError) as error:
+        raise Unavailable(f"llvmlite cannot compile kernels here ({error}): pip install 'llvmlite>=0.45'") from error
+    return llvm
+
+
+@functools.cache
+def find_target(name: str = NATIVE) -> Target:
+    """Returns one of :data:`TARGETS`. Raises :class:`UsageError` if this CPU cannot run it, and :class:`Unavailable` without llvmlite."""
+    if name not in TARGETS:
+        raise UsageError(f"expected one of the kernel targets {', '.join(TARGETS)}, found {name!r}")
+    llvm = _llvm()
+    x86, cpu = llvm.get_process_triple().startswith("x86_64"), llvm.get_host_cpu_name()
+    try:
+        features = llvm.get_host_cpu_features().flatten()
+    except RuntimeError:  # On some systems, only the CPU's name is known.
+        features = ""
+    present = {feature[1:] for feature in features.split(",") if feature.startswith("+")}
+    if name in _LEVELS:
+        cpu, needed = _LEVELS[name]
+        if not x86 or not present.issuperset(needed):
+            raise UsageError(f"this CPU cannot run kernels for {name}")
+        features, present = "", set(needed)
+    intrinsics = x86 and name != "generic"
+    return Target(
+        name=name,
+        cpu=cpu,
+        features=features,
+        vector_bytes=16 if not intrinsics else 64 if "avx512bw" in present else 32 if "avx2" in present else 16,
+        x86=intrinsics,
+        fma=not x86 or present >= {"fma", "f16c"},
+    )
+
+
+def compile_function(source: str, target: Target) -> int:
+    """Compiles a module of LLVM IR, and returns the address of its function ``kernel``. Raises ``RuntimeError`` for invalid IR."""
+    llvm = _llvm()
+    triple = llvm.get_process_triple()
+    machine = llvm.Target.from_triple(triple).create_target_machine(target.cpu, target.features, opt=2, jit=True)
+    module = llvm.parse_assembly(source)
+    module.triple, module.data_layout = triple, str(machine.target_data)
+    module.verify()
+    # The kernels are vectorized and unrolled already. A whole -O2 pipeline would triple the time of a start, and gain nothing.
+    passes = llvm.create_new_module_pass_manager()
+    passes.add_sroa_pass()
+    passes.add_instruction_combine_pass()
+    passes.add_simplify_cfg_pass()
+    passes.add_loop_rotate_pass()
+    passes.run(module, llvm.create_pass_builder(machine, llvm.create_pipeline_tuning_options()))
+    engine = llvm.create_mcjit_compiler(module, machine)
+    engine.finalize_object()
+    _engines.append(engine)
+    return int(engine.get_function_address("kernel"))

@@ -1,0 +1,42 @@
+"""The known-answer test at start, and the serving classes that follow from it."""
+
+import importlib
+
+import pytest
+
+from dcnr.inference import serving_class as classes
+from dcnr.inference.kernels import target
+from dcnr.inference.serving_class import KNOWN_ANSWERS, find_backend, serving_class
+from dcnr.model.kv_cache_support import SERVING_PRECISIONS
+
+
+def test_each_precision_has_one_class_for_all_threads():
+    found = [
+        {serving_class(precision, find_backend(precision, threads)) for threads in (1, 3)}
+        for precision in SERVING_PRECISIONS
+    ]
+    assert found == [{known} for known in KNOWN_ANSWERS.values()]
+    assert len(set(KNOWN_ANSWERS.values())) == 3
+    assert find_backend("int8", 3).target is not None
+
+
+def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypatch):
+    monkeypatch.setattr("dcnr.inference.layers._QK_EPS", 2e-6)
+    backend = find_backend("int8", 2)
+    assert (backend.target, backend.threads) == (None, 2)
+    assert "known-answer test" in backend.fallback
+    assert f"expected {KNOWN_ANSWERS['int8']}" in backend.fallback
+
+
+def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):
+    monkeypatch.setattr(target, "_llvm", target._llvm.__wrapped__)
+    monkeypatch.setattr(classes, "find_target", target.find_target.__wrapped__)
+    monkeypatch.setattr(importlib, "import_module", lambda name: __import__("no_such_package"))
+    assert "pip install 'llvmlite" in find_backend("int8", 1).fallback
+
+
+@pytest.mark.parametrize("name", ["torch", "pentium"])
+def test_torch_has_a_class_for_each_cpu(name):
+    fallback, native = find_backend("int8", 1, name), find_backend("int8", 1)
+    found = {serving_class("int8", backend, cpu) for backend in (fallback, native) for cpu in "ab"}
+    assert len(found - {KNOWN_ANSWERS["int8"]}) == 4
