@@ -12,6 +12,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from dcnr.cli.explain import idle_remark
+from dcnr.config import LIMITS
 from dcnr.model.compatibility import offered
 from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
@@ -71,6 +72,15 @@ def test_a_microbatch_has_one_thread_and_threads_need_memory(hub: hub_server.Hub
     assert four["store_bytes"]["base"] == four["home_bytes"]["base"] == WEIGHTS_BYTES
     assert four["store_bytes"]["checkpoints"] == 3 * 12 * four["trained_parameters"]
     assert "model.safetensors" not in {name for _, name in hub.downloads}
+
+
+def test_a_plan_has_the_memory_for_serving_with_int8_weights(hub: hub_server.Hub) -> None:
+    planned = command("memory: 4GiB, gflops: 50")
+    found = told(*planned)
+    kv_cache = 2 * 1024 * 2 * 2 * 4 * (2 * 64 + 4)  # Two sequences; layers, keys and values, heads; int16 and a scale.
+    weights = found["inference_bytes"] - LIMITS.serving_overhead_bytes - kv_cache
+    assert 1.06 < weights / found["parameters"] < 1.1
+    assert "MiB; a PNode has that" in dcnr(*planned).output
 
 
 def test_chats_take_time_by_their_mean_length_and_memory_by_the_longest(hub: hub_server.Hub) -> None:

@@ -12,12 +12,11 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
-from dcnr.cli.plan import GRADIENT_BITS, as_candidate, placement_problem, unfit_reason
+from dcnr.cli.plan import GRADIENT_BITS, as_candidate, inference_bytes, inference_fit, placement_problem, unfit_reason
 from dcnr.cli.plan_inputs import ASSUMED_TOKENS
 from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.config import LIMITS
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
 CONTEXT = 1024
@@ -261,10 +260,9 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[Nod
 def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
     from dcnr.model.analysis import analyse
-    from dcnr.model.inference_memory import memory as serving_memory
     from dcnr.model.lora import LoRA
     from dcnr.model.positions import declared_length
-    from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+    from dcnr.model.rewrite import TRAINING, rewritten
     from dcnr.orchestrator.placement.cost import need_of
     from dcnr.orchestrator.placement.refusals import memory_saving_hint
     from dcnr.orchestrator.placement.search import solve, updating_bytes
@@ -272,14 +270,7 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
 
     written = analyse(definition)
     candidates = [as_candidate(info) for info in nodes if not unfit_reason(info)]
-    serving = serving_memory(rewritten(written, SERVING), "fp16", LIMITS)
     free = sorted(candidate.memory_bytes for candidate in candidates)
-    if serving.fixed + serving.least <= max(free, default=0):
-        serves = "a connected PNode has that"
-    elif serving.fixed + serving.least <= sum(free):
-        serves = "the connected PNodes have that together, which is slower"
-    else:
-        serves = f"no: the connected PNodes have {size(sum(free))}"
 
     def training(recipe: Recipe, how: str) -> str:
         run = rewritten(written, (*TRAINING, *recipe.rewrites))
@@ -299,7 +290,7 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     tokens = min(declared_length(definition), ASSUMED_TOKENS)
     lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
     return {
-        "to generate text": f"{size(serving.fixed + serving.least)}; {serves}",
+        **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
         "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
         "to train": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
     }

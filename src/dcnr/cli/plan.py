@@ -145,6 +145,30 @@ def placement_problem(written: Network, run: Network, recipe: Recipe, candidates
     )
 
 
+def inference_bytes(written: Network) -> int | None:
+    """The least memory of a replica of the model with int8 weights; ``None`` = it has no replicas, because it cannot use a KV cache."""
+    from dcnr.config import LIMITS
+    from dcnr.model.inference_memory import memory
+    from dcnr.model.kv_cache_support import why_no_kv_cache
+    from dcnr.model.rewrite import SERVING, rewritten
+
+    network = rewritten(written, SERVING)
+    if why_no_kv_cache(network):
+        return None
+    need = memory(network, "int8", LIMITS)
+    return need.fixed + need.least
+
+
+def inference_fit(need_bytes: int, candidates: Iterable[Candidate], adjective: str = "connected ") -> str:
+    """Describes the memory of a replica, and whether the PNodes have it."""
+    free = [candidate.memory_bytes for candidate in candidates]
+    if need_bytes <= max(free, default=0):
+        return f"{size(need_bytes)}; a {adjective}PNode has that"
+    if need_bytes <= sum(free):
+        return f"{size(need_bytes)}; the {adjective}PNodes have that together, which is slower"
+    return f"{size(need_bytes)}; no: the {adjective}PNodes have {size(sum(free))}"
+
+
 @headings(
     {
         DATA: "data column",
@@ -265,14 +289,16 @@ def plan(
     if isinstance(solution, str):
         raise NoCapacity(solution)
     prediction = forecast(run, recipe, solution.spots, solution.stages)
+    serving = inference_bytes(source.written)
+    inference = {"inference": f"with int8 weights {inference_fit(serving, candidates, '')}"} if serving else {}
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         from dcnr.cli.plan_session import print_session, session_forecast
 
         found = session_forecast(source, measured, recipe, problem, solution, prediction["step_s"])
         if json:
-            print_json(found)
+            print_json(found | {"inference_bytes": serving})
         else:
-            print_session(found, recipe, measured, names)
+            print_session(found, recipe, measured, names, inference)
         return
     unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
     for stage in prediction["stages"]:
@@ -283,7 +309,7 @@ def plan(
     if json:
         prediction["shared"] = data_parallel
         named = {"network": run.id, "name": run.definition.name, "rewrites": list(run.rewrites)}
-        print_json(named | {"window": solution.window} | prediction)
+        print_json(named | {"window": solution.window, "inference_bytes": serving} | prediction)
         return
     print_fields(
         {
@@ -292,6 +318,7 @@ def plan(
             "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
             "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} in flight",
             "data-parallel": NOT_WITH_TWINS if problem.twins else _advice(data_parallel, prediction, recipe),
+            **inference,
             **({"caution": CAUTION} if prediction["underestimated"] else {}),
         }
     )

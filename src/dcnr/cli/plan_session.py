@@ -89,8 +89,8 @@ def session_forecast(
     }
 
 
-def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, names: Names) -> None:
-    """Prints the result of :func:`session_forecast`."""
+def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, names: Names, more: dict[str, str]) -> None:
+    """Prints the result of :func:`session_forecast`, and ``more`` fields."""
     pnodes, store, home = found["pnodes"], found["store_bytes"], found["home_bytes"]
     working = sum(one["microbatches"] > 0 for one in pnodes)
     strategy = "data-parallel" if found["data_parallel"] else "pipeline-parallel"
@@ -119,6 +119,7 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         "machines": found["machines_most"]
         and f"the batch can occupy {count} core{'s' * (count > 1)}, so at most {count} machine{'s' * (count > 1)}: a microbatch has one thread",
         "idle": found["idle"],
+        **more,
         "caution": not all(one["trusted"] for one in pnodes)
         and "a step in which untrusted PNodes are audited takes about twice as long, and new ones always are",
     }
