@@ -5,7 +5,9 @@ import importlib.util
 import pytest
 
 import dcnr
-from dcnr.devtools.bench import serve, serve_latency, serve_load
+from dcnr.data.text.tokenizer import byte_tokenizer
+from dcnr.devtools.bench import serve, serve_latency, serve_load, serve_quality
+from dcnr.devtools.bench.serve_models import random_model
 from dcnr.errors import UsageError
 
 TINY = {
@@ -21,16 +23,30 @@ TINY = {
 
 def test_programs_that_are_not_installed_are_left_out(monkeypatch):
     monkeypatch.setattr(importlib.util, "find_spec", lambda _package: None)
-    *left_out, prompt, one, four, sixteen = serve.run("tiny", TINY, [9], rounds=2)
-    assert left_out == [
-        {"left_out": "transformers: pip install transformers"},
-        {"left_out": "llama.cpp: pip install xllamacpp gguf"},
+    others = ("transformers", "fp16", "llama.cpp")
+    first, second, *lines = serve.run("tiny", random_model(TINY), [9], others, rounds=2)
+    assert [first["left_out"], second["left_out"]] == [
+        "transformers: pip install transformers",
+        "llama.cpp: pip install xllamacpp gguf",
     ]
-    assert [line["answers"] for line in (prompt, one, four, sixteen)] == [0, 1, 4, 16]
-    for line in (prompt, one, four, sixteen):
-        (speeds,) = line["tokens_per_s"].values()
-        assert len(speeds) == 2
-        assert min(speeds) > 0
+    names = ["prompt_fp16", "1_answers_fp16", "bandwidth", "4_answers_fp16", "16_answers_fp16"]
+    assert [line["figure"].removeprefix("tiny_9_") for line in lines] == names
+    for line in lines:
+        assert [(len(speeds), min(speeds) > 0) for speeds in line["samples"].values()] == [(2, True)] * 2
+
+
+@pytest.mark.trial
+def test_the_gateway_takes_turns_with_the_decoder():
+    model = random_model(TINY, byte_tokenizer().to_json())
+    lines = list(serve.run("tiny", model, [9], ("gateway",), rounds=1))
+    assert [set(line["samples"]) for line in lines if "answers" in line["figure"]] == [{"dcnr", "gateway"}] * 3
+
+
+def test_int8_is_further_from_float32_than_fp16(monkeypatch):
+    monkeypatch.setattr(importlib.util, "find_spec", lambda _package: None)
+    lines = {line["figure"]: line for line in serve_quality.measure("tiny", random_model(TINY), [[*range(30)]], 1)}
+    assert lines["tiny_fp16_kl"]["samples"][0] < lines["tiny_int8_kl"]["samples"][0] < 1e-3
+    assert lines["tiny_int8_perplexity"]["holds"]
 
 
 class Counting:
@@ -40,10 +56,10 @@ class Counting:
     def prefill(self, text):
         self.read_texts.append(text)
 
-    def decode(self, text, count):
+    def decode(self, text, count, steps):
         assert text == self.read_texts[-1]
         self.continued.append((len(text), count))
-        return [0.0, 1.0, 2.0]
+        return float(steps)
 
 
 def test_only_figures_with_goals_get_all_rounds_on_a_slow_machine(monkeypatch):
@@ -52,11 +68,11 @@ def test_only_figures_with_goals_get_all_rounds_on_a_slow_machine(monkeypatch):
     lines = list(serve.turns("gpt2", {"first": first, "second": second}, [256, 900], 3, 200))
     assert [len(text) for text in first.read_texts] == [serve.WARM_UP, 256, 256, 256, 900]
     assert (first.read_texts, first.continued) == (second.read_texts, second.continued)
-    assert [line["tokens_per_s"]["first"] for line in lines if line["answers"] == 4] == [[4.0] * 3, [4.0]]
+    assert [speeds["first"] for _, count, speeds in lines if count == 4] == [[4.0] * 3, [4.0]]
 
 
 def test_an_unknown_part_is_refused():
-    with pytest.raises(UsageError, match="gpt2, network, smollm2-360m"):
+    with pytest.raises(UsageError, match="network, quality, gpt2, smollm2-135m"):
         next(serve.measure(1, only="gpt3"))
 
 
@@ -96,11 +112,11 @@ def test_hops_are_timed_with_a_model_on_one_two_and_three_pnodes():
 
 def test_speeds_are_compared_round_by_round():
     speeds = {"dcnr": [10.0, 30.0, 50.0], "transformers": [10.0, 10.0, 10.0], "llama.cpp": [20.0, 60.0, 200.0]}
-    first, second = serve.figures("gpt2", 256, 1, speeds)
-    assert (first["value"], first["goal"], first["holds"]) == (3.0, 1.8, True)
-    assert (second["value"], second["goal"], second["holds"]) == (0.5, 0.4, True)
-    assert second["samples"] == {"dcnr": speeds["dcnr"], "llama.cpp": speeds["llama.cpp"]}
-    assert [line["goal"] for line in serve.figures("gpt2", 900, 1, speeds)] == [None, None]
+    llama_cpp, transformers = serve.figures("smollm2-135m", 256, 1, speeds)
+    assert (llama_cpp["value"], llama_cpp["goal"], llama_cpp["holds"]) == (0.5, 2.2, False)
+    assert llama_cpp["samples"] == {"dcnr": speeds["dcnr"], "llama.cpp": speeds["llama.cpp"]}
+    assert (transformers["value"], transformers["goal"]) == (3.0, None)
+    assert [line["goal"] for line in serve.figures("smollm2-135m", 2048, 1, speeds)] == [None, None]
 
 
 def test_memory_is_measured_in_every_process():

@@ -30,7 +30,7 @@ BENCHMARKS = {
     ),
     "tolerance": ("dcnr.devtools.bench.tolerance", "rounding across numeric classes; smallest detected error"),
     "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
-    "serve": ("dcnr.devtools.bench.serve", "inference speed against transformers and llama.cpp; latency"),
+    "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
@@ -71,7 +71,10 @@ def bench(
     ] = None,
     only: Annotated[
         str | None,
-        typer.Option(metavar="PART", help="For serve: only one of its parts, gpt2, network or smollm2-360m."),
+        typer.Option(
+            metavar="PART",
+            help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b.",
+        ),
     ] = None,
     pnodes: Annotated[
         int | None,

@@ -18,6 +18,7 @@ from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
 from dcnr.runtime.supervisor import LocalNetwork
@@ -143,9 +144,10 @@ def _memory(graph: Graph, stages: int) -> int | None:
     """Return the memory per PNode that forces ``stages`` pipeline stages: one byte too little for fewer."""
     if stages == 1:
         return None
-    line = layout_of(rewritten(analyse(graph.definition()), SERVING), "fp16")
+    network = rewritten(analyse(graph.definition()), SERVING)
+    line, whole = layout_of(network, "int8"), memory(network, "int8", LIMITS)
     together = line.size(0, len(line.vnodes), line.cached(stages - 1, LIMITS))
-    return LIMITS.serving_overhead_bytes + together // (stages - 1) - 1
+    return min(whole.fixed + whole.least, LIMITS.serving_overhead_bytes + together // (stages - 1)) - 1
 
 
 async def _token_ms(networks: Mapping[int, LocalNetwork], rounds: int, tokens: int) -> dict[int, list[float]]:

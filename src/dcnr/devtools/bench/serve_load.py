@@ -10,6 +10,7 @@ import http.client
 import json
 import os
 import re
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -39,20 +40,17 @@ from dcnr.session import state_format
 if TYPE_CHECKING:
     from dcnr.client.connect import AsyncClient
     from dcnr.client.inference import Answers
+    from dcnr.client.ports import Pretrained
 
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
 BEFORE_KILL: Final = 300
 """Tokens of a completion that arrive before its replica is killed."""
-AFTER_KILL: Final = 20
-"""Tokens of a completion that are generated after its replica is killed, in the failover benchmark."""
 PAUSE_GOAL_S: Final = 3.0
 GROWTH_GOAL_BYTES: Final = 1_000
 """Allowed memory growth per request. A gateway may serve a million requests a day."""
 CONCURRENCY: Final = 8
 SAMPLES: Final = 10
-SETTLING_S: Final = 2.0
-"""Time after which heartbeats no longer report earlier requests as running."""
 SERVING: Final = "dcnr.roles.serving"
 STREAMS: Final = 200
 STREAM_TOKENS: Final = 100
@@ -98,9 +96,9 @@ def model(graph: Graph) -> RandomModel:
 
 @contextmanager
 def serving(
-    graph: Graph, pnodes: int, threads: int = 1, *, gateway: bool = False, memory_bytes: int | None = None
+    served: Graph | Pretrained, pnodes: int, threads: int = 1, *, gateway: bool = False, memory_bytes: int | None = None
 ) -> Iterator[LocalNetwork]:
-    """Start a local network that has the model as the release :data:`NAME`."""
+    """Start a local network that has the model as the release :data:`NAME`. A graph gets random weights."""
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
     from dcnr.roles.client import connect
 
@@ -110,7 +108,7 @@ def serving(
         LocalNetwork(Path(name), pnodes, threads, gateway=options, memory_bytes=memory_bytes) as local,
     ):
         with connect(local.address) as net:
-            net.add_release(model(graph), NAME)
+            net.add_release(model(served) if isinstance(served, Graph) else served, NAME)
         yield local
 
 
@@ -152,15 +150,15 @@ def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
 async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
     from dcnr.roles.client import connect_async
 
-    pauses_s = []
+    pauses_s: list[float] = []
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
-        for number in range(rounds):
-            warn(f"kill {number + 1} of {rounds} of a replica")
+        while len(pauses_s) < rounds:
+            warn(f"kill {len(pauses_s) + 1} of {rounds} of a replica")
             for place, child in enumerate(local.pnodes):
                 if not child.running:
                     await asyncio.to_thread(local.start_pnode, place)
             await _load_twice(net, answers)
-            pauses_s.append(await _pause(local, net, answers, number))
+            pauses_s += await _pause(local, answers, len(pauses_s))
     return pauses_s
 
 
@@ -191,23 +189,19 @@ async def loaded(net: AsyncClient) -> dict[str, int]:
     return {peer: state.open for peer, state in states if state.state == "ready"}
 
 
-async def _pause(local: LocalNetwork, net: AsyncClient, answers: Answers, seed: int) -> float:
-    """Return the longest gap between two tokens after the kill. No replica has this text in its prefix cache."""
-    await asyncio.sleep(SETTLING_S)
-    count, killed, longest_s, last_at = 0, False, 0.0, time.monotonic()
-    async with aclosing(answers.stream(PROMPT[::-1], max_tokens=BEFORE_KILL + AFTER_KILL, seed=seed)) as pieces:
+async def _pause(local: LocalNetwork, answers: Answers, seed: int) -> list[float]:
+    """Return the time from the kill to the next replica's first token, unless the response was complete before. No replica has its text in
+    the prefix cache."""
+    count, victim, killed_at = 0, "", 0.0
+    async with aclosing(answers.stream(PROMPT[::-1], max_tokens=sys.maxsize, seed=seed)) as pieces:
         async for piece in pieces:
-            if not piece.tokens:
-                continue
-            now, count = time.monotonic(), count + len(piece.tokens)
-            longest_s, last_at = max(longest_s, now - last_at) if killed else 0.0, now
-            if count >= BEFORE_KILL and not killed:
-                busy = {peer for peer, number in (await loaded(net)).items() if number}
-                killed, last_at = True, time.monotonic()
-                for child in local.pnodes:
-                    if child.peer in busy:
-                        child.process.kill()
-    return longest_s
+            count += len(piece.tokens)
+            if victim and piece.tokens and piece.peer != victim:
+                return [time.monotonic() - killed_at]
+            if count >= BEFORE_KILL and not victim:
+                victim, killed_at = piece.peer, time.monotonic()
+                next(child for child in local.pnodes if child.peer == victim).kill()
+    return []
 
 
 # --- many streams ------------------------------------------------------------------------------------------
@@ -230,6 +224,13 @@ def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> 
     )
     holds = not errors and most >= count
     yield figure("serve", "streams_with_an_error", len(errors), "streams", against, errors, goal=0, holds=holds)
+
+
+def stream(local: LocalNetwork, **fields: Any) -> str:
+    """Stream a completion with these fields to its end, and return what is wrong with it; '' if it is complete."""
+    with connected(local) as connection:
+        _send(connection, stream=True, **fields)
+        return _failure(connection)
 
 
 def _most_open(connection: http.client.HTTPConnection, count: int) -> int:

@@ -1,0 +1,170 @@
+"""The engines that ``dcnr bench serve`` times: DCNR's decoder, the same behind a gateway, and ``transformers``; and a memory read loop."""
+
+from __future__ import annotations
+
+import copy
+import importlib
+import time
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import numpy as np
+
+from dcnr.devtools.bench.serve_load import complete, connected, stream
+from dcnr.devtools.bench.serve_models import BenchModel
+from dcnr.errors import ComputeError
+from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder
+from dcnr.inference.kernels.binding import aligned, kernel
+from dcnr.inference.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
+from dcnr.inference.kernels.program import Program
+from dcnr.inference.packing import CacheFile
+from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.runtime.supervisor import LocalNetwork
+
+_STREAMS: Final = (1, 2, 4, 8)
+_GATEWAY_STEPS: Final = 4
+"""How many times longer the responses through the gateway are, because their time includes the first token."""
+
+
+class Engine(Protocol):
+    """An inference engine whose prefill and decode are timed."""
+
+    def prefill(self, text: list[int]) -> None:
+        """Prefills a prompt without prefix caching, up to the logits of the next token."""
+
+    def decode(self, text: list[int], count: int, steps: int) -> float:
+        """Decodes ``count`` concurrent continuations of the last prompt. Returns the seconds of ``steps`` steps after the first."""
+
+
+class DcnrEngine:
+    """DCNR's KV-cached decoder with greedy sampling. As on a PNode, it maps its weights from the file ``packed``."""
+
+    def __init__(self, model: BenchModel, precision: str, backend: Backend, slots: int, packed: Path) -> None:
+        self._decoder = Decoder(
+            model.network, model.weights, precision=precision, backend=backend, slots=slots, packed=CacheFile(packed)
+        )
+        self._weight_bytes = serving_bytes(model.network, precision)[0]
+
+    def prefill(self, text: list[int]) -> None:
+        for slot in range(len(self._decoder.kv_cache.lengths)):
+            self._decoder.kv_cache.free(slot)
+        self._decoder.step([(0, position, token) for position, token in enumerate(text)], logits_rows=[len(text) - 1])
+
+    def decode(self, text: list[int], count: int, steps: int) -> float:
+        for slot in range(1, count):
+            self._decoder.kv_cache.copy(0, slot, len(text))
+        tokens, ends = [text[-1]] * count, []
+        for position in range(len(text), len(text) + 1 + steps):
+            (logits,) = self._decoder.step([(slot, position, token) for slot, token in enumerate(tokens)])
+            tokens = logits.argmax(1).tolist()
+            ends.append(time.perf_counter())
+        return ends[-1] - ends[0]
+
+    def token_bytes(self, context: int) -> int:
+        """The bytes of weights and KV cache that decoding one token reads."""
+        return self._weight_bytes + context * self._decoder.position_bytes
+
+
+class GatewayEngine:
+    """A local network with a gateway. Each sequence is an HTTP stream of its own, and is sampled at temperature 1."""
+
+    def __init__(self, local: LocalNetwork) -> None:
+        self._local = local
+
+    def prefill(self, text: list[int]) -> None:
+        with connected(self._local) as connection:
+            complete(connection, prompt=text, max_tokens=1)
+
+    def decode(self, text: list[int], count: int, steps: int) -> float:
+        tokens = _GATEWAY_STEPS * steps
+
+        def ask(seed: int) -> str:
+            return stream(self._local, prompt=text, max_tokens=tokens, min_tokens=tokens, temperature=1.0, seed=seed)
+
+        with ThreadPoolExecutor(count) as threads:
+            started = time.perf_counter()
+            if failure := next(filter(None, threads.map(ask, range(count))), ""):
+                raise ComputeError(f"a stream has failed: {failure}")
+            return (time.perf_counter() - started) / _GATEWAY_STEPS
+
+
+class TransformersEngine:
+    """``transformers``' ``generate`` in float32, with its default KV cache and random weights."""
+
+    def __init__(self, config: Mapping[str, Any], threads: int) -> None:
+        from dcnr.compute.environment import prepare
+
+        prepare(threads)
+        import torch
+
+        library = importlib.import_module("transformers")
+        torch.set_deterministic_debug_mode("default")
+        library.logging.set_verbosity_error()
+        made = library.AutoConfig.for_model(**config)
+        self._model = library.AutoModelForCausalLM.from_config(made, dtype=torch.float32).eval()
+        self._model.generation_config.eos_token_id = None
+        self._cache: Any = None
+
+    def _generate(self, text: list[int], count: int, tokens: int, cache: Any) -> tuple[Any, list[float]]:
+        import torch
+
+        ends = []
+
+        def on_token(rows: Any, _scores: Any, **_more: Any) -> Any:
+            ends.append(time.perf_counter())
+            return torch.zeros(len(rows), dtype=torch.bool)
+
+        output = self._model.generate(
+            torch.tensor([text] * count),
+            attention_mask=torch.ones(count, len(text), dtype=torch.int64),
+            cache=cache,
+            max_new_tokens=tokens,
+            do_sample=False,
+            stopping_criteria=[on_token],
+            return_dict_in_generate=True,
+        )
+        return output.past_key_values, ends
+
+    def prefill(self, text: list[int]) -> None:
+        self._cache, _ = self._generate(text, 1, 1, None)
+
+    def decode(self, text: list[int], count: int, steps: int) -> float:
+        cache = copy.deepcopy(self._cache)
+        cache.batch_repeat_interleave(count)
+        ends = self._generate([*text, text[-1]], count, 1 + steps, cache)[1]
+        return ends[-1] - ends[0]
+
+
+@kernel(
+    units="chunks",
+    cost=lambda sizes: 8 * LANES * sizes["streams"] * sizes["chunks"],
+    memory=f"i64[streams, chunks, {LANES}]",
+    total=f"out i64[rows, {LANES}]",
+)
+def _read(first: Value, end: Value, memory: Array, total: Array) -> None:
+    sums = Variable(zeros(I64))
+    for chunk in loop(first, end):
+        for number in loop(0, memory.size(0)):
+            for line in range(0, LANES, 8):
+                prefetch(memory[number, chunk + 4].address(line))
+            sums.add(memory[number, chunk].load(0, LANES))
+    total.store(0, sums.get())
+
+
+def read_bandwidth(size_bytes: int, backend: Backend) -> float:
+    """The bytes per second at which the backend's threads read ``size_bytes`` again and again, with the best number of streams."""
+    assert backend.target is not None
+    memory = aligned((size_bytes // (8 * LANES * max(_STREAMS)), max(_STREAMS), LANES), np.int64)
+    memory[:] = 1
+    seconds = []
+    for streams in _STREAMS:
+        call = _read.bind(
+            backend.target, memory=memory.reshape(streams, -1, LANES), total=np.zeros((1, LANES), np.int64)
+        )
+        program, started = Program([call] * 8, 1, backend.threads, backend.target), time.perf_counter()
+        program(1)
+        seconds.append((time.perf_counter() - started) / 8)
+    return memory.nbytes / min(seconds)
