@@ -97,7 +97,7 @@ async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Pat
                 local._memory_bytes = 2 * size
                 local.start_pnode()
                 local.kill(0)
-                assert [token[:2] for token in await tokens(answers)] == [token[:2] for token in split]
+                assert await tokens(answers) == split
 
 
 def test_training_beside_answers_has_the_same_bits(tmp_path: Path) -> None:

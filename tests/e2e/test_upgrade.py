@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.config import LIMITS
 from dcnr.inference.serving_class import KNOWN_ANSWERS
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
@@ -129,5 +130,29 @@ async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_p
                 while (found := await served_by(answers))[0] == old.peer:
                     await answers.replicas.changed(1.0)
                 assert found == (new.peer, True)
+    finally:
+        processes.end()
+
+
+@pytest.mark.trial
+async def test_a_model_is_split_between_pnodes_of_both_versions_under_an_orchestrator_of_0_2(tmp_path, monkeypatch):
+    with tarfile.open(SOURCES["20ec03c"]) as archive:
+        archive.extractall(tmp_path, filter="data")
+    processes, arguments = Processes(tmp_path), ("--listen", "127.0.0.1:0", "--insecure")
+    model = dcnr.templates.gpt(layers=4, dim=256, heads=2, vocab=300, context=16).definition()
+    memory = "--memory", str(LIMITS.serving_overhead_bytes + (7 << 20))
+    try:
+        with monkeypatch.context() as released:
+            released.setenv("PYTHONPATH", str(tmp_path / "src"))
+            address = processes.start("o", "orchestrator", "--store", str(tmp_path / "store"), *arguments).address
+            processes.start("old", "pnode", "--bootstrap", address, *arguments, *memory)
+        processes.start("new", "pnode", "--bootstrap", address, *arguments, *memory)
+        async with dcnr.AsyncClient(address) as net:
+            await net.add_release(Half(model, b""), name="words")
+            async with net.answers("words") as answers:
+                chunks = [chunk async for chunk in answers.stream((1, 2, 3), max_tokens=10, seed=0, logprobs=1)]
+        assert sum(len(chunk.logprobs) for chunk in chunks) == 10
+        assert KNOWN_ANSWERS["fp16"] in chunks[-1].fingerprint.split("-")
+        assert len(chunks[-1].fingerprint.split("-")) == 3
     finally:
         processes.end()

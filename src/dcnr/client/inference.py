@@ -20,7 +20,7 @@ from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LENGTH, NOT_SERVING, STOP
+from dcnr.protocol.inference import FINGERPRINT_DIGITS, LENGTH, NOT_SERVING, STOP
 from dcnr.session.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
@@ -364,7 +364,8 @@ class _Completion:
     def ask(self, replica: m.Replica) -> m.Ask:
         """Switches to a replica, and returns the request for it, whose prompt includes the tokens so far."""
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
-        fingerprint = f"{replica.serving[:12]}-{replica.serving_class[:12]}"
+        # The stages of a split model may differ in their classes.
+        fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *replica.serving_class.split("+")))
         self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
         max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
         return replace(

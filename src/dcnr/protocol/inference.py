@@ -12,6 +12,8 @@ from dcnr.protocol.references import Neighbour, StateRef
 
 STOP, LENGTH = "stop", "length"
 """Finish reasons of a completion: a stop token was sampled, or ``max_tokens`` was reached."""
+FINGERPRINT_DIGITS = 12
+"""Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
 

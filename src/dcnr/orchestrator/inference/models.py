@@ -7,7 +7,7 @@ serve until then. A name without subscribers causes no work.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -18,7 +18,7 @@ from dcnr.machine import Instant
 from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replica_placement import default_precision
+from dcnr.orchestrator.inference.precision import default_precision
 from dcnr.orchestrator.inference.replicas import ModelVersion, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
@@ -94,10 +94,12 @@ class ServedModels:
 
     async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
         weights = await find(name, precision)
-        return replace(weights, precision=self._precision(precision, weights))
+        return weights.in_precision(precision or self._default_precision(name, weights))
 
-    def _precision(self, asked: str, weights: ModelVersion) -> str:
-        return asked or default_precision(weights.owner.written.parameter_count, self._effects)
+    def _default_precision(self, name: str, weights: ModelVersion) -> str:
+        subscription = self._subscriptions.get((name, ""))
+        current = () if subscription is None else (subscription.served, subscription.next)
+        return default_precision(weights, [each for each in current if each is not None], self._effects)
 
     def gone(self, request: int) -> None:
         """Unsubscribes a client that has closed its stream."""
@@ -141,9 +143,8 @@ class ServedModels:
             if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
             newest = subscription.next or subscription.served
-            unfit = newest.failing or newest.weights.precision != self._precision(
-                subscription.precision, newest.weights
-            )
+            precision = subscription.precision or self._default_precision(subscription.name, newest.weights)
+            unfit = newest.failing or newest.weights.precision != precision
             rest_s = 0.0 if newest.weights.released or unfit else limits.serving_renewal_s
             if self._effects.now - subscription.renewed_at < rest_s:
                 continue

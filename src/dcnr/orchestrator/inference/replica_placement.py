@@ -19,8 +19,6 @@ TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
 _TOKEN_BYTES: Final = 200
 """Bytes on the wire per streamed token, with the overhead of its message."""
-_INT8_BYTES: Final = 1.5
-"""Rough bytes per parameter of an int8 replica, with its least KV cache."""
 _DECODE_EFFICIENCY: Final = 0.1
 """Share of its GFLOP/s that a PNode is assumed to reach in decoding, where each token reads all weights, until a speed is measured. It is
 the same for all PNodes, so it only weighs their speed against their latency."""
@@ -36,6 +34,8 @@ class ReplicaNeeds:
     """Key for measured speeds: the model and the precision, whatever the weights are."""
     size_bytes: int
     """Least memory with which a PNode can serve the model."""
+    older_extra_bytes: int = 0
+    """Further memory that a PNode without int8 asks for: it keeps tied matrices twice, and its KV cache has no pages."""
     flops: int
     """Floating-point operations per token."""
     lora: bool = False
@@ -59,17 +59,6 @@ class ReplicaNeeds:
     def context_class(self, context: int) -> int:
         """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
         return ((self.memory.longest - 1) // max(context, 1)).bit_length()
-
-
-def default_precision(parameters: int, effects: Effects) -> str:
-    """The precision of a model whose clients ask for none: int8, unless only older PNodes, which have fp16, could serve it."""
-    nodes = [node for node in effects.nodes.values() if node.usable and not (node.leaving or node.quarantine)]
-    if all(INT8 in node.capabilities.features for node in nodes):
-        return "int8"
-    offers = [node.capabilities for node in nodes if INT8 in node.capabilities.features and trusts(effects, node)]
-    # Their whole memory counts, so that the precision does not change whenever a session takes some.
-    room = sum(max(0, offer.memory_bytes - effects.limits.serving_overhead_bytes) for offer in offers)
-    return "int8" if room > _INT8_BYTES * parameters else "fp16"
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
@@ -146,6 +135,7 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
         return "finishing its last requests of this model before it begins again"
     held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
     free = effects.nodes.free_bytes(node, None) + held
-    if free < need.size_bytes:
-        return f"less memory than the {mb(need.size_bytes)} that the model needs for inference"
+    size_bytes = need.size_bytes + need.older_extra_bytes * (INT8 not in node.capabilities.features)
+    if free < size_bytes:
+        return f"less memory than the {mb(size_bytes)} that the model needs for inference"
     return ""

@@ -25,6 +25,7 @@ from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_p
 from dcnr.orchestrator.inference.splitting import ModelLayout, Split, divide, layout_of, states_of
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release
@@ -48,6 +49,13 @@ class ModelVersion:
     """The release with these weights, or from which the session started."""
     released: bool
     """Whether the weights are those of the release, which never change."""
+    _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
+
+    def in_precision(self, precision: str) -> ModelVersion:
+        """The same weights in another precision. The result is kept, with its needs."""
+        if precision != self.precision and precision not in self._precisions:
+            self._precisions[precision] = replace(self, precision=precision)
+        return self._precisions.get(precision, self)
 
     @cached_property
     def id(self) -> str:
@@ -66,12 +74,16 @@ class ModelVersion:
 
     @cached_property
     def need(self) -> ReplicaNeeds:
-        network = self.network
-        size = memory(network, self.precision, self.owner.effects.limits)
+        network, limits = self.network, self.owner.effects.limits
+        size, older_bytes = memory(network, self.precision, limits), 0
+        if self.precision != "int8":
+            whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
+            older_bytes = limits.serving_overhead_bytes + whole
         return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least,
+            older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
             lora=bool(self.owner.network.adapters),
             int8=self.precision == "int8",
             flops=2 * network.parameter_count,
@@ -309,7 +321,7 @@ class ReplicaSet:
             # Half of its memory stays free for training.
             twice = replace(need, size_bytes=2 * need.size_bytes)
             without = {*self.replicas, *self._avoided, *beside}
-            candidate = choose_pnode(twice, effects, without, self._recent_failures(), longest=True)
+            candidate = choose_pnode(twice, effects, without, self.recent_failures(), longest=True)
             if isinstance(candidate, Node):
                 self._add(candidate)
 
@@ -318,11 +330,11 @@ class ReplicaSet:
         need, effects = self.weights.need, self.effects
         if context >= need.memory.longest:
             return None
-        node = choose_pnode(need, effects, {*self.replicas, *self._avoided}, self._recent_failures(), longest=True)
+        node = choose_pnode(need, effects, {*self.replicas, *self._avoided}, self.recent_failures(), longest=True)
         enough = min(2 * context, need.memory.longest)
         return node if isinstance(node, Node) and need.context_on(node, effects) >= enough else None
 
-    def _recent_failures(self) -> dict[PeerId, str]:
+    def recent_failures(self) -> dict[PeerId, str]:
         """The failure reasons of the PNodes that are still in their backoff."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
         return {peer: why for peer, (_, why) in self._failed.items()}
@@ -338,7 +350,7 @@ class ReplicaSet:
     def _best(self) -> Node | Split | str:
         """Where to add a replica: a trusted PNode, else pipeline stages for the first replica or a batch job, else an untrusted PNode; or
         why nowhere. The first replica goes where the context is longest, and further ones where they are fastest."""
-        need, effects, failed = self.weights.need, self.effects, self._recent_failures()
+        need, effects, failed = self.weights.need, self.effects, self.recent_failures()
         without = {*self.replicas, *self._avoided}
         candidate = choose_pnode(need, effects, without, failed, longest=not self.replicas)
         if isinstance(candidate, str) and self._avoided and not self.replicas:
@@ -359,8 +371,10 @@ class ReplicaSet:
             serving, hosts = self.weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
             context = self.weights.need.context_on(candidate, effects)
         else:
-            # The KV caches of stages only match if they were started together, so each start gets its own id.
-            parts, context, serving = candidate.parts, candidate.context, effects.draw_key()
+            # The KV caches of stages only match if they were started together, so each start gets its own id. Its beginning, which
+            # is in the fingerprints of responses, is that of the unsplit model.
+            parts, context = candidate.parts, candidate.context
+            serving = self.weights.id[:FINGERPRINT_DIGITS] + effects.draw_key()[FINGERPRINT_DIGITS:]
             hosts = {part.host.peer: part.host.incarnation for part in parts}
         peer = next(iter(hosts))
         replica = Replica(
