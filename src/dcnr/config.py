@@ -73,6 +73,8 @@ class Limits:
     home_dormant_s: float = 7 * 86400.0
     """Age at which a PNode deletes the files of a session that is suspended, or that no connected orchestrator knows. Until then, the
     session can resume from them without a download."""
+    cache_spare_bytes: int = 1 << 30
+    """Free disk space that the weight cache leaves for snapshots and other programs, as far as it can do without files."""
     home_free_least_bytes: int = 8 << 20
     """Free space below which the disk of a home counts as full: a shard of weights has up to 4 MiB."""
     inventory_sessions: int = 32
@@ -329,8 +331,7 @@ class Limits:
     download_ahead_bytes: int = 5 << 20
     """Written bytes of a download that may still be buffered, and so do not show the speed. gRPC allows 4 MiB (measured)."""
     max_num_seqs: int = 16
-    """Most sequences in one continuous batch. With GPT-2 on one core, 16 get 165 tokens per second in all, and one gets 29 (measured): more
-    would only make each slower."""
+    """Most sequences in one continuous batch. With 16, decoding on a CPU is limited by arithmetic: more would only make each slower."""
     parameters_per_serving_thread: int = 16_000_000
     """Model parameters per inference thread. With fewer, the threads of a busy machine mostly wait for each other."""
     max_open_requests: int = 500

@@ -1,11 +1,13 @@
 """The decoder against the arithmetic of training, which computes the complete text."""
 
 import functools
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
 
+from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.inference import layers
 from dcnr.inference.compiler import Backend
@@ -169,7 +171,7 @@ def test_admission_counts_the_bytes_that_the_decoder_has(name, precision, tmp_pa
     assert model.kv_cache._claimed_bytes == 64 * position_bytes
 
 
-def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, caplog):
+def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, caplog, monkeypatch):
     network, weights, text, _ = _model("llama")
     path, rows, packs = tmp_path / "packed", _rows(text, 0, 9), []
     (expected,) = Decoder(network, weights).step(rows)
@@ -190,6 +192,10 @@ def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, 
         assert (packs_again(), path.read_bytes()) == (True, whole)
     assert packs_again(tmp_path / "no such folder" / "packed")
     assert "stay in memory" in caplog.text
+    monkeypatch.setattr("dcnr.inference.packing.LIMITS", replace(LIMITS, cache_spare_bytes=1 << 60))
+    assert packs_again(tmp_path / "other")
+    assert "the disk is too full" in caplog.text
+    assert list(tmp_path.iterdir()) == [path]
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf])
@@ -241,21 +247,25 @@ def test_indexes_that_are_out_of_range_are_refused(step):
         step(model)
 
 
+def used_pages(cache):
+    return len(cache._pool) - len(cache._free)
+
+
 def test_a_slot_continues_with_the_beginning_of_another_and_pages_follow_its_length():
     network, weights, text, _ = _model("llama")
     slots = Decoder(network, weights, slots=2)
     cache = slots.kv_cache
     (whole,) = slots.step(_rows(text, 0, 140))
     cache.copy(0, 1, 100)
-    assert (cache.lengths[1], cache.used_pages) == (100, 5)
+    assert (cache.lengths[1], used_pages(cache)) == (100, 5)
     assert np.array_equal(slots.step(_rows(text, 100, 40, slot=1))[0], whole[100:])
-    assert cache.used_pages == 6
+    assert used_pages(cache) == 6
     # The rest of a slot is forgotten where another text begins.
     slots.step(_rows(list(reversed(text)), 100, 10, slot=1))
-    assert (cache.lengths[1], cache.used_pages) == (110, 5)
+    assert (cache.lengths[1], used_pages(cache)) == (110, 5)
     assert np.array_equal(slots.step(_rows(text, 100, 40, slot=1))[0], whole[100:])
     cache.free(1)
-    assert (cache.lengths[1], cache.used_pages) == (0, 3)
+    assert (cache.lengths[1], used_pages(cache)) == (0, 3)
 
 
 @pytest.mark.parametrize("name", ["llama with a tied head", "other types"])

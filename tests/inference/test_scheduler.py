@@ -176,3 +176,14 @@ def test_the_newest_sequence_is_preempted_when_the_blocks_run_out():
     assert (list(model.scheduler.running), list(model.scheduler.waiting), len(new.token_ids)) == ([old], [new], 41)
     assert list(model.finish()) == [old, new]
     assert all(token == following(new.token_ids[:at]) for at, token in enumerate(new.token_ids) if at)
+
+
+def test_prompt_logprobs_take_few_rows_with_logits_in_a_step():
+    scheduler = Model(blocks=100, token_budget=128, mixed_token_budget=128).scheduler
+    sequences = [scheduler.add([1] * 100, 100, logits_from=first) for first in (0, 0, 90)]
+    wanted = []
+    while (step := scheduler.schedule()) is not None:
+        assert len(step.logits) <= 32
+        wanted += [row.seq for row in step.logits]
+        scheduler.postprocess(step, [])
+    assert [wanted.count(seq) for seq in sequences] == [99, 99, 10]

@@ -5,7 +5,7 @@ import importlib
 import pytest
 
 from dcnr.inference import serving_class as classes
-from dcnr.inference.kernels import target
+from dcnr.inference.kernels import binding, target
 from dcnr.inference.serving_class import KNOWN_ANSWERS, find_backend, serving_class
 from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 
@@ -26,6 +26,12 @@ def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypat
     assert (backend.target, backend.threads) == (None, 2)
     assert "known-answer test" in backend.fallback
     assert f"expected {KNOWN_ANSWERS['int8']}" in backend.fallback
+
+
+def test_an_llvmlite_with_another_api_leads_to_the_fallback(monkeypatch):
+    monkeypatch.delattr("llvmlite.binding.create_new_module_pass_manager")
+    monkeypatch.setattr(binding, "_compiled", binding._compiled.__wrapped__)
+    assert "this version of llvmlite does not fit" in find_backend("int8", 1).fallback
 
 
 def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):

@@ -45,6 +45,7 @@ def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, t
     files.limit_bytes = 3000
     assert (files.reserve({}, ()), packed.exists(), abandoned.exists()) == (((B, C), ""), True, False)
     files.limit_bytes = 1000
+    assert (files.reserve({}, (C,)), packed.exists()) == (((C,), ""), True), "the model is in use"
     assert (files.reserve({}, ()), packed.exists()) == (((C,), ""), False)
 
 

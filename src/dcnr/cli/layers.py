@@ -24,8 +24,8 @@ from dcnr.cli.show.output import warn
 from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
-OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_TORCH", "DCNR_KERNELS")
-"""``DCNR_`` variables that are not options: processes pass the first three to their children, and ``make`` reads the last."""
+OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_KERNELS", "DCNR_TORCH")
+"""``DCNR_`` variables that are not options: processes pass the first four to their children, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")

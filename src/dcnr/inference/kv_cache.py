@@ -42,10 +42,6 @@ class KVCache:
         self.tables = np.zeros((slots, blocks(context, PAGE)), np.int64)
         """Each slot's pages, in order. Entries beyond its length are stale, but still pages of the pool."""
 
-    @property
-    def used_pages(self) -> int:
-        return len(self._pool) - len(self._free)
-
     def claim(self, shape: tuple[int, ...], dtype: Any) -> NDArray:
         """Gives a layer its part of every page, as an array [pages, *shape]."""
         first = self._claimed_bytes

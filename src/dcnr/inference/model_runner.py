@@ -97,7 +97,8 @@ def load(
         precision=precision,
         backend=backend,
         slots=KV_SLOTS,
-        kv_tokens=kv_tokens,
+        # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
+        kv_tokens=2 * kv_tokens if stage else kv_tokens,
         packed=_packed_file(written, settings, vnodes),
         on_progress=on_progress,
     )

@@ -7,10 +7,12 @@ overflows or loses bits as a subnormal number. Only elementwise operations and s
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 import mmap
 import os
+import shutil
 import zlib
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +22,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import numpy as np
 
+from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.inference.kernels.arithmetic import LEAST_SCALE
 from dcnr.inference.kernels.binding import NDArray, aligned, blocks
@@ -190,6 +193,10 @@ def load_matrices(
         with suppress(OSError, ValueError):
             return _mapped(cache, sources, precision)
         try:
+            weights = sum(math.prod(part.shape) for parts in sources.values() for part in parts)
+            size_bytes = weights * (np.dtype(DTYPES[precision][0]).itemsize + 4 / GROUP)
+            if shutil.disk_usage(cache.path.parent).free < size_bytes + LIMITS.cache_spare_bytes:
+                raise OSError(errno.ENOSPC, "the disk is too full")
             _write(cache, (matrix for _, matrix in packed()))
             return _mapped(cache, sources, precision)
         except OSError as error:

@@ -17,6 +17,8 @@ from dcnr.protocol.inference import LENGTH, STOP
 
 _MIN_COPY_TOKENS = 16
 """A cached prefix is copied from another slot if that saves this many tokens. A copy costs as much as computing a few."""
+_MAX_LOGITS = 32
+"""Rows with logits at which a step takes no more for prompt logprobs or audits. With a large vocabulary, each needs megabytes."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -146,9 +148,13 @@ class Scheduler:
         for seq, slot in sorted(prefilling, key=lambda pair: pair[0].last_prefill_step):
             if token_budget <= 0:
                 break
+            if seq.logits_from is not None and len(output.logits) >= _MAX_LOGITS:
+                continue
             seq.last_prefill_step = self._step
             self._copy_prefix(output, slot, seq)
             end = min(seq.num_needed_tokens, slot.num_computed_tokens + token_budget)
+            if seq.logits_from is not None:
+                end = min(end, max(slot.num_computed_tokens, seq.logits_from - 1) + _MAX_LOGITS - len(output.logits))
             if end < seq.num_needed_tokens and (aligned := end - end % self._block_size) > slot.num_computed_tokens:
                 end = aligned
             token_budget -= end - slot.num_computed_tokens
@@ -224,10 +230,12 @@ class Scheduler:
             spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in self.running.items())
             if num_blocks + spare > self._blocks_beside(self.running.values()):
                 break
-            slot, seq.num_cached_tokens = self._allocate(output, self.waiting.popleft(), num_blocks)
+            slot, prefix = self._allocate(output, self.waiting.popleft(), num_blocks)
+            if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
+                seq.num_cached_tokens = prefix
             self.running[seq], slot.seq, slot.token_ids = slot, seq, seq.token_ids
             # A slot that is taken over keeps all its blocks until it is written.
-            slot.num_computed_tokens, slot.num_blocks = seq.num_cached_tokens, max(num_blocks, slot.num_blocks)
+            slot.num_computed_tokens, slot.num_blocks = prefix, max(num_blocks, slot.num_blocks)
 
     def _release(self, slot: _Slot) -> None:
         """Ends the slot's sequence. Its keys and values stay, for prefix caching."""
@@ -265,13 +273,8 @@ class Scheduler:
     def _evict(output: SchedulerOutput, slot: _Slot) -> None:
         if slot.num_cache_tokens:
             output.frees.append(slot.number)
-        slot.token_ids, slot.num_computed_tokens, slot.num_cache_tokens, slot.num_blocks, slot.released_step = (
-            [],
-            0,
-            0,
-            0,
-            0,
-        )
+        slot.token_ids = []
+        slot.num_computed_tokens = slot.num_cache_tokens = slot.num_blocks = slot.released_step = 0
 
     def _copy_prefix(self, output: SchedulerOutput, slot: _Slot, seq: Sequence) -> None:
         """Prefix caching between slots: copies the prompt's prefix from an idle or running slot that has computed more of it."""

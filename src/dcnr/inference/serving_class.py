@@ -13,7 +13,7 @@ from dcnr.errors import DCNRError
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder
 from dcnr.inference.kernels.binding import NDArray
-from dcnr.inference.kernels.target import NATIVE, find_target
+from dcnr.inference.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.inference.sampler import TokenQuery, process_logits
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
@@ -46,6 +46,10 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
         digest = known_answer(precision, Backend(target=found))
     except (DCNRError, RuntimeError) as error:
         return Backend(target=None, threads=threads, fallback=str(error))
+    except (AttributeError, TypeError) as error:
+        return Backend(
+            target=None, threads=threads, fallback=f"this version of llvmlite does not fit ({error}): {INSTALL}"
+        )
     if digest != KNOWN_ANSWERS[precision]:
         reason = f"their known-answer test gave {digest} on this CPU ({found.cpu}), expected {KNOWN_ANSWERS[precision]}"
         return Backend(target=None, threads=threads, fallback=reason)

@@ -29,8 +29,6 @@ from dcnr.system.home_cleanup import cached_files
 _WHOLE, _PARTIAL = ".safetensors", ".part"
 _HEADER_BYTES = 16 << 20
 """Bound on the first line of packed weights, which has 77 bytes for each VNode."""
-_SPARE_BYTES = 1 << 30
-"""Free disk space that the cache leaves for snapshots and other programs, as long as it has unused objects to evict."""
 
 
 class WeightFiles:
@@ -99,16 +97,18 @@ class WeightFiles:
                 os.utime(self.path(sha256))  # Mark it as recently used.
         missing = {sha256: size for sha256, size in wanted.items() if not self.path(sha256).exists()}
         needed, total, unused = sum(missing.values()), sum(missing.values()), []
+        kept = {self.path(sha256).name for sha256 in keep}
         for file, stat in self._files():
             if file.suffix != _PARTIAL:
                 total += stat.st_size
-                unused += [(file, stat.st_size)] if file.stem not in keep else []
+                in_use = _made_from(file) <= kept if file.suffix == PACKED else file.stem in keep
+                unused += [] if in_use else [(file, stat.st_size)]
             elif file.stem in missing:
                 needed -= min(stat.st_blocks * 512, missing[Sha256(file.stem)])
             elif file.stem not in keep or self.path(Sha256(file.stem)).exists():
                 file.unlink(missing_ok=True)
         for file, size in unused:
-            if total <= self.limit_bytes and (not needed or self._free_bytes() >= needed + _SPARE_BYTES):
+            if total <= self.limit_bytes and (not needed or self._free_bytes() >= needed + LIMITS.cache_spare_bytes):
                 break
             file.unlink(missing_ok=True)
             total -= size
@@ -124,9 +124,9 @@ class WeightFiles:
                     file.unlink()
         files = cached_files(self._folder)
         present = {file.name for file in files}
-        for file in (file for file in files if file.suffix == PACKED):
-            with suppress(OSError), file.open(encoding="latin-1") as packed:
-                if not present.issuperset(packed.readline(_HEADER_BYTES).split()):
+        for file in files:
+            if file.suffix == PACKED and not _made_from(file) <= present:
+                with suppress(OSError):
                     file.unlink()
 
     def _free_bytes(self) -> int:
@@ -139,6 +139,13 @@ class WeightFiles:
             with suppress(OSError):  # It has just been deleted.
                 files += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL, PACKED) else []
         return sorted(files, key=lambda each: each[1].st_mtime_ns)
+
+
+def _made_from(packed: Path) -> set[str]:
+    """The names of the files that packed weights were made from. If they cannot be read, it is a name that no file has."""
+    with suppress(OSError), packed.open(encoding="latin-1") as file:
+        return set(file.readline(_HEADER_BYTES).split()) or {""}
+    return {""}
 
 
 def _is_intact(path: Path, sha256: Sha256) -> bool:

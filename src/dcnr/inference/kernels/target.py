@@ -10,6 +10,7 @@ from typing import Any, Final
 from dcnr.errors import Unavailable, UsageError
 
 NATIVE: Final = "native"
+INSTALL: Final = "pip install 'llvmlite>=0.45'"
 _AVX2: Final = ("avx2", "fma", "f16c", "bmi", "bmi2", "lzcnt", "movbe")
 _LEVELS: Final = {
     "sse2": ("x86-64", ("sse2",)),
@@ -46,7 +47,7 @@ def _llvm() -> Any:
         llvm.initialize_native_asmprinter()
         llvm.check_jit_execution()
     except (ImportError, OSError) as error:
-        raise Unavailable(f"llvmlite cannot compile kernels here ({error}): pip install 'llvmlite>=0.45'") from error
+        raise Unavailable(f"llvmlite cannot compile kernels here ({error}): {INSTALL}") from error
     return llvm
 
 
