@@ -13,6 +13,7 @@ from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.gateway.middleware import Access, RequestGuard
 from dcnr.gateway.monitoring import Metrics
+from dcnr.gateway.responses import TextChunk
 from tests.gateway.serving import Model, asked, events, post, served
 
 CHAT = "/v1/chat/completions"
@@ -116,6 +117,10 @@ async def test_comments_keep_a_waiting_stream_open():
         assert await response.content.readline() == b": waiting\n"
         model.go_on.set()
         assert (await response.text()).endswith("data: [DONE]\n\n")
+
+
+def test_a_keepalive_after_a_choice_has_ended_leaves_its_finish_reason():
+    assert TextChunk(text="a", finish="length").merged(TextChunk()).finish == "length"
 
 
 async def test_what_is_no_request_is_refused():

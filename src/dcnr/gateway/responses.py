@@ -72,7 +72,7 @@ class TextChunk:
             text=self.text + other.text,
             scored=self.scored + other.scored,
             prompt_logprobs=self.prompt_logprobs + other.prompt_logprobs,
-            finish=other.finish,
+            finish=other.finish or self.finish,
             tokens=self.tokens + other.tokens,
             cached=self.cached + other.cached,
             fingerprint=other.fingerprint or self.fingerprint,
