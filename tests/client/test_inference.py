@@ -541,3 +541,21 @@ async def test_min_tokens_is_only_sent_to_replicas_that_follow_it() -> None:
     async with Network(old).client() as client, client.answers("it") as answers:
         with pytest.raises(UsageError, match=r"min_tokens: .* too old"):
             await ask(answers, min_tokens=3, stop=(89,))
+
+
+async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reason() -> None:
+    network = Network(replica("a", state="loading", progress=0.9))
+
+    async def retry() -> None:
+        while True:
+            for replicas in ((), (replica("a", state="loading", progress=0.5),)):
+                await asyncio.sleep(0.01)
+                network.tell(*replicas, reason="" if replicas else "the weights are not finite")
+                network.replicas = replace(network.replicas, definition=b"")  # The weights are the same.
+
+    async with network.client(replace(QUICK, client_patience_s=0.2)) as net, net.answers("it") as answers:
+        await answers.model()
+        retrying = asyncio.create_task(retry())
+        with pytest.raises(Unavailable, match="the weights are not finite"):
+            await anext(answers.stream(PROMPT))
+        retrying.cancel()

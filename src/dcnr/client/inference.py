@@ -290,7 +290,7 @@ class Answers:
                 raise completion.lost
             left_s = max(completion.heard_at, self._replicas.moved_at) + self._client.limits.client_patience_s - now
             if left_s <= 0:
-                why = self.reason or completion.lost or "the PNodes do not finish loading the model"
+                why = self._replicas.last_reason or completion.lost or "the PNodes do not finish loading the model"
                 raise Unavailable(f"no replica serves {self._target!r}: {why}")
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
 

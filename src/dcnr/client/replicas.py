@@ -94,8 +94,12 @@ class ReplicaTracker:
         """PNodes whose results the orchestrator has recently found wrong; the client abandons responses that they are streaming."""
         self.reason = ""
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
+        self.last_reason = ""
+        """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
         self.moved_at = 0.0
-        """Event loop time of the orchestrator's last update on the replicas. Each restarts the timeout of requests that wait for one."""
+        """Event loop time of the last progress towards a ready replica. Each restarts the timeout of requests that wait for one."""
+        self._furthest: dict[PeerId, float] = {}
+        """The greatest progress of each PNode in loading the model, since a replica was ready. To repeat a failed load is no progress."""
         self._client = client
         self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas)
         self._model: Model | None = None
@@ -213,7 +217,13 @@ class ReplicaTracker:
             self._model = replace(self._model, context=context)
         self.reason = update.reason
         self.distrusted = frozenset(update.distrusted)
-        self.moved_at = asyncio.get_running_loop().time()
+        if self.ready or update.definition:
+            self._furthest, self.last_reason = {}, ""
+        further = {one.peer: one.progress for one in self.loading if one.progress > self._furthest.get(one.peer, -1.0)}
+        if further or not self._furthest:
+            self.moved_at = asyncio.get_running_loop().time()
+        self._furthest |= further
+        self.last_reason = update.reason or self.last_reason
         self._notify()
 
     def _notify(self) -> None:
