@@ -9,6 +9,7 @@ from dcnr.model.node_type import (
     Settings,
     Tensors,
     Weights,
+    along_last,
     dimension,
     expect_dim,
     infer_dim,
@@ -40,4 +41,5 @@ PRELU = NodeType(
     # Backward needs to know which elements were positive: a byte each.
     kept=lambda settings, inputs, outputs: inputs[0].elements,
     infer=infer_dim,
+    by_position=along_last,
 )

@@ -78,7 +78,8 @@ class UncachedGenerator:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
         if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens:
             raise NotInThisVersion(
-                "this model only has the settings temperature, top_p and seed, and no logprobs or min_tokens"
+                "this model is generated without a KV cache, so it only has the settings temperature, top_p and seed, and no logprobs or "
+                "min_tokens"
             )
         request = m.Generate(
             target=self.target,
