@@ -14,6 +14,7 @@ from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
     CLOCKS_APART_MOST_S,
     check_clock,
+    check_kernels,
     check_network,
     check_pairs,
     check_port,
@@ -86,6 +87,16 @@ def test_a_clock_that_is_off_is_named(ours_ahead_s: float, said: str) -> None:
     assert said in check.found
     assert bool(check.fix) is bool(said)
     assert not check.fatal
+
+
+@pytest.mark.parametrize(
+    ("value", "found", "fine"),
+    [("", "with the known answer", True), ("Torch", "DCNR_KERNELS is torch", False), ("avx3", "found 'avx3'", False)],
+)
+def test_the_doctor_tests_the_inference_kernels(monkeypatch, value, found, fine):
+    monkeypatch.setenv("DCNR_KERNELS", value)
+    check = check_kernels()
+    assert (found in check.found, not check.fix, check.fatal) == (True, fine, False)
 
 
 def test_the_doctor_says_how_others_reach_this_machine(tmp_path: Path) -> None:

@@ -2,8 +2,6 @@
 
 import importlib
 
-import pytest
-
 from dcnr.inference import serving_class as classes
 from dcnr.inference.kernels import binding, target
 from dcnr.inference.serving_class import KNOWN_ANSWERS, find_backend, serving_class
@@ -41,8 +39,7 @@ def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):
     assert "pip install 'llvmlite" in find_backend("int8", 1).fallback
 
 
-@pytest.mark.parametrize("name", ["torch", "pentium"])
-def test_torch_has_a_class_for_each_cpu(name):
-    fallback, native = find_backend("int8", 1, name), find_backend("int8", 1)
+def test_torch_has_a_class_for_each_cpu():
+    fallback, native = find_backend("int8", 1, "pentium"), find_backend("int8", 1)
     found = {serving_class("int8", backend, cpu) for backend in (fallback, native) for cpu in "ab"}
     assert len(found - {KNOWN_ANSWERS["int8"]}) == 4

@@ -285,12 +285,12 @@ def plan(
     )
     if redundancy > 1:
         problem = paired(problem, operators, {})
-    solution = solve(problem)
+    solution, serving = solve(problem), inference_bytes(source.written)
+    fit = serving and inference_fit(serving, candidates, "")
+    inference = {"inference": f"with int8 weights {fit}"} if fit else {}
     if isinstance(solution, str):
-        raise NoCapacity(solution)
+        raise NoCapacity(f"{solution}. That is for training; inference needs {fit}" if fit else solution)
     prediction = forecast(run, recipe, solution.spots, solution.stages)
-    serving = inference_bytes(source.written)
-    inference = {"inference": f"with int8 weights {inference_fit(serving, candidates, '')}"} if serving else {}
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         from dcnr.cli.plan_session import print_session, session_forecast
 

@@ -10,6 +10,7 @@ import hashlib
 import hmac
 import json
 import logging
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
@@ -148,8 +149,10 @@ class ServingProcesses:
                     await asyncio.to_thread(child.process.wait, self._limits.worker_idle_s)
             if child.stdin is not None:
                 child.stdin.close()
+            ended = (task for task in (hung, working) if not task.cancelled() and task.exception() is None)
+            why = next((f": {task.result()}" for task in ended), "")
             for response in child.responses.values():
-                response.put_nowait(Unavailable("the process that computed the response has ended"))
+                response.put_nowait(Unavailable(f"the process that computed the response has ended{why}"))
         reason = next((task.result() for task in (hung, working) if not task.cancelled()), "")
         if reason and not child.stopping:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
@@ -202,6 +205,7 @@ class ServingProcesses:
                         return str(reason)
                     if warning := state.pop("warning", ""):
                         logger.warning("model %s: %s", model.name or model.serving[:12], warning)
+                        continue
                     if "prepared" in state:
                         child.update(progress=FETCHED + (1 - FETCHED) * state["prepared"])
                         continue
@@ -219,7 +223,8 @@ class ServingProcesses:
                     response.put_nowait(None if kind == frames.END else data)
         except asyncio.IncompleteReadError:
             assert child.process is not None
-            return f"its process has ended with code {await asyncio.to_thread(child.process.wait)}"
+            code = await asyncio.to_thread(child.process.wait)
+            return f"its process has ended with code {code}" + (f" ({signal.strsignal(-code)})" if code < 0 else "")
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__
 

@@ -20,8 +20,6 @@ from dcnr.model.builder import Graph
 from dcnr.model.network import Network
 from dcnr.protocol.inference import Sampling
 
-TORCH: Final = "torch"
-"""The name that selects the fallback in place of a kernel target."""
 KNOWN_ANSWERS: Final[Mapping[str, str]] = {
     "int8": "f4a903751bc3",
     "fp16": "c1d4f8ee5d71",
@@ -39,8 +37,6 @@ _SAMPLINGS: Final = (
 
 def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
     """Returns the kernels for ``target`` if they compute the known answer on this machine, or else the fallback with the reason."""
-    if target == TORCH:
-        return Backend(target=None, threads=threads, fallback="they are switched off")
     try:
         found = find_target(target)
         digest = known_answer(precision, Backend(target=found))

@@ -7,6 +7,7 @@ input to end it. It is a separate process so that a token never waits for a trai
 from __future__ import annotations
 
 import json
+import logging
 import os
 import signal
 import sys
@@ -19,7 +20,7 @@ if "dcnr.moved" not in sys.modules:
     os.execv(sys.executable, sys.orig_argv)
 
 from dcnr.config import LIMITS
-from dcnr.errors import DCNRError
+from dcnr.errors import DCNRError, UsageError
 from dcnr.inference.pipes import Pipes
 from dcnr.runtime import frames
 
@@ -28,7 +29,22 @@ if TYPE_CHECKING:
     from dcnr.inference.loop import Codec
     from dcnr.model.network import Network
 
+logger = logging.getLogger("dcnr")
+
 KERNELS = "DCNR_KERNELS"
+FALLBACK = "torch serves many times more slowly, and only machines like this one give the same tokens"
+
+
+class _ToPNode(logging.Handler):
+    """Passes the warnings of the loading on to the PNode's log."""
+
+    def __init__(self, pipes: Pipes) -> None:
+        super().__init__(logging.WARNING)
+        self._pipes = pipes
+
+    def emit(self, record: logging.LogRecord) -> None:
+        # With a progress, so that an older PNode ignores it.
+        self._pipes.report({"prepared": 0.0, "warning": record.getMessage()})
 
 
 def main() -> int:
@@ -59,6 +75,7 @@ def _serve(pipes: Pipes) -> None:
     from dcnr.model.io import node_packages
 
     codec = protobuf_codec()
+    logger.addHandler(_ToPNode(pipes))
     settings = json.loads(pipes.inbox.get()[2])
     node_packages.install()
     written = analyse(from_canonical_json(settings["definition"].encode()))
@@ -67,11 +84,7 @@ def _serve(pipes: Pipes) -> None:
         most //= 2  # Powers of two keep the number of torch's serving classes small.
     backend = chosen_backend(settings["precision"], threads_for(written, most))
     if backend.fallback:
-        consequence = "it is served by torch, which is slower, and only machines like this one give the same tokens"
-        # With the progress, so that an older PNode ignores it.
-        pipes.report(
-            {"prepared": 0.0, "warning": f"the native kernels are not used: {backend.fallback}; {consequence}"}
-        )
+        logger.warning("the native kernels are not used: %s; %s", backend.fallback, FALLBACK)
     runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
     environment.return_freed_memory()
     if runner.stage:
@@ -81,10 +94,18 @@ def _serve(pipes: Pipes) -> None:
 
 
 def chosen_backend(precision: str, threads: int) -> Backend:
-    """The tested kernels for this CPU, or for the target that the environment variable :data:`KERNELS` names."""
+    """The tested kernels for this CPU, or for the target that the environment variable :data:`KERNELS` names. Raises
+    :class:`UsageError` if it names none."""
+    from dcnr.inference.compiler import Backend
+    from dcnr.inference.kernels.target import NATIVE, TARGETS
     from dcnr.inference.serving_class import find_backend
 
-    return find_backend(precision, threads, os.environ.get(KERNELS) or "native")
+    target = os.environ.get(KERNELS, "").lower() or NATIVE
+    if target == "torch":
+        return Backend(target=None, threads=threads, fallback=f"{KERNELS} is torch")
+    if target not in TARGETS:
+        raise UsageError(f"{KERNELS}: found {target!r}, expected one of {', '.join(TARGETS)}, torch")
+    return find_backend(precision, threads, target)
 
 
 def threads_for(written: Network, most: int) -> int:

@@ -56,6 +56,19 @@ def check_torch() -> Check:
     return Check(name="torch", found=f"{torch.__version__}, {torch.backends.cpu.get_cpu_capability()}")
 
 
+def check_kernels() -> Check:
+    """Compile the inference kernels and run their known-answer test, as a serving process does."""
+    from dcnr.roles.serving import FALLBACK, chosen_backend
+
+    try:
+        backend = chosen_backend("int8", 1)
+    except UsageError as error:
+        return Check(name="kernels", found=str(error), fix="correct or unset the variable: no model is served")
+    if backend.target is None:
+        return Check(name="kernels", found=f"not used: {backend.fallback}", fix=f"correct that on a PNode: {FALLBACK}")
+    return Check(name="kernels", found=f"int8 for {backend.target.cpu}, with the known answer")
+
+
 def check_port(name: str, port: int) -> Check:
     if is_free(port):
         return Check(name=name, found=f"{port} is free")
@@ -222,6 +235,7 @@ def _cores() -> int:
 def checks(store: str | None, network: str | None) -> Iterator[Check]:
     yield check_python()
     yield check_torch()
+    yield check_kernels()
     yield check_port("orchestrator port", ORCHESTRATOR_PORT)
     yield check_port("pnode port", PNODE_PORT)
     yield check_proxy(os.environ)
