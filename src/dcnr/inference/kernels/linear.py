@@ -17,6 +17,7 @@ from dcnr.inference.kernels.language import (
     constant,
     loop,
     moved,
+    prefetch,
     repeat,
     scratch,
     select,
@@ -31,6 +32,8 @@ BLOCK: Final = GROUP * PANEL // PLANES
 """Elements that a plane has of one group of one panel."""
 _PREFETCH_BYTES: Final = 1024
 """Distance at which each plane is prefetched."""
+_PREFETCH_GROUPS: Final = 4
+"""Distance at which the scales are prefetched."""
 
 
 @kernel(
@@ -99,6 +102,8 @@ def matmul(
                     planes = Array(weights[0, panel, group].pointer, weights.kind, (PLANES, BLOCK), weights.stride)
                     products = dots(planes, [x[row + index, group] for index in range(height)], GROUP, prefetcher)
                     scale = scales[panel, group].load(0, PANEL)
+                    for half in (0, PANEL // 2):
+                        prefetch(scales[panel, group + _PREFETCH_GROUPS].address(half))
                     for line, product in enumerate(products):
                         sums[line].store(0, sums[line].load(0, PANEL) + product * scale)
             for index in loop(0, count):
