@@ -21,6 +21,11 @@ TINY = {
 }
 
 
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(serve, "SETTLING_S", 0.0)
+
+
 def test_programs_that_are_not_installed_are_left_out(monkeypatch):
     monkeypatch.setattr(importlib.util, "find_spec", lambda _package: None)
     others = ("transformers", "fp16", "llama.cpp")

@@ -26,6 +26,7 @@ from dcnr.devtools.bench.measuring import figure
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
 from dcnr.errors import Unavailable, UsageError
+from dcnr.model.inference_memory import kv_capacity
 from dcnr.roles.serving import chosen_backend
 
 THREADS: Final = 2
@@ -33,6 +34,8 @@ STEPS: Final[Mapping[int, int]] = {1: 32, 4: 16, 16: 8}
 """Timed decode steps in a turn, by the number of concurrent sequences."""
 ENOUGH_S: Final = 10.0
 """Seconds after which a speed measurement without a goal is not repeated again, because long runs vary less than short ones."""
+SETTLING_S: Final = 0.25
+"""Pause before each turn: the threads of llama.cpp and torch spin for a while after theirs."""
 WARM_UP: Final = 16
 """Length of the warm-up prompt, which is not timed because it includes page faults."""
 NETWORK, QUALITY = "network", "quality"
@@ -112,6 +115,7 @@ def turns(
                 if not count:
                     text = draw.choices(range(vocabulary), k=context)
                 for name, engine in engines.items():
+                    time.sleep(SETTLING_S)
                     speeds[name].append(_speed(engine, text, count))
                 if not has_goals and time.perf_counter() - begun > ENOUGH_S:
                     break
@@ -131,7 +135,7 @@ def run(
     name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[str], rounds: int
 ) -> Iterator[dict[str, Any]]:
     """Yield the figures of one model, and a line for each of the ``others`` engines that is not installed."""
-    backend, slots = chosen_backend("int8", THREADS), max(STEPS)
+    backend, slots, longest = chosen_backend("int8", THREADS), max(STEPS), kv_capacity(max(contexts) + 64)
     if backend.target is None:
         raise Unavailable(f"the native kernels are not used: {backend.fallback}")
     with ExitStack() as stack:
@@ -139,14 +143,14 @@ def run(
         network = serve_load.serving(model.pretrained, 1, THREADS, gateway=True)
         makers: dict[str, tuple[Callable[[], Engine], tuple[str, ...]]] = {
             GATEWAY: (lambda: GatewayEngine(stack.enter_context(network)), ("starlette",)),
-            FP16: (lambda: DcnrEngine(model, FP16, backend, slots, folder / FP16), ()),
+            FP16: (lambda: DcnrEngine(model, FP16, backend, slots, longest, folder / FP16), ()),
             LLAMA_CPP: (
-                lambda: serve_llama_cpp.LlamaCppEngine(model, max(contexts) + 64, slots, THREADS),
+                lambda: serve_llama_cpp.LlamaCppEngine(model, longest, slots, THREADS),
                 serve_llama_cpp.PACKAGES,
             ),
             TRANSFORMERS: (lambda: TransformersEngine(model.config, THREADS), ("transformers",)),
         }
-        own = DcnrEngine(model, "int8", backend, slots, folder / OWN)
+        own = DcnrEngine(model, "int8", backend, slots, longest, folder / OWN)
         engines: dict[str, Engine] = {OWN: own}
         for other in others:
             make, packages = makers[other]

@@ -42,9 +42,17 @@ class Engine(Protocol):
 class DcnrEngine:
     """DCNR's KV-cached decoder with greedy sampling. As on a PNode, it maps its weights from the file ``packed``."""
 
-    def __init__(self, model: BenchModel, precision: str, backend: Backend, slots: int, packed: Path) -> None:
+    def __init__(
+        self, model: BenchModel, precision: str, backend: Backend, slots: int, context: int, packed: Path
+    ) -> None:
         self._decoder = Decoder(
-            model.network, model.weights, precision=precision, backend=backend, slots=slots, packed=CacheFile(packed)
+            model.network,
+            model.weights,
+            precision=precision,
+            backend=backend,
+            slots=slots,
+            kv_tokens=slots * context,
+            packed=CacheFile(packed),
         )
         self._weight_bytes = serving_bytes(model.network, precision)[0]
 
