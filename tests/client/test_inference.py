@@ -549,7 +549,7 @@ async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reaso
     async def retry() -> None:
         while True:
             for replicas in ((), (replica("a", state="loading", progress=0.5),)):
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0)
                 network.tell(*replicas, reason="" if replicas else "the weights are not finite")
                 network.replicas = replace(network.replicas, definition=b"")  # The weights are the same.
 

@@ -344,7 +344,7 @@ class _Completion:
     given: list[int] = field(default_factory=list)
     finish: str = ""
     serving_class: str = ""
-    """Numeric class for inference of the replica that last served this request. Failover prefers it, to get the same tokens."""
+    """Serving class of the replica that last served this request. Failover prefers it, to get the same tokens."""
     lost: DCNRError | None = None
     """The error with which a replica last failed this request, causing a failover; ``None`` = none has."""
     attempts: int = 0

@@ -115,7 +115,7 @@ def turns(
                 if not count:
                     text = draw.choices(range(vocabulary), k=context)
                 for name, engine in engines.items():
-                    time.sleep(SETTLING_S)
+                    time.sleep(SETTLING_S)  # noqa: TID251 - no event tells when other threads stop spinning
                     speeds[name].append(_speed(engine, text, count))
                 if not has_goals and time.perf_counter() - begun > ENOUGH_S:
                     break
