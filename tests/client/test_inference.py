@@ -559,3 +559,15 @@ async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reaso
         with pytest.raises(Unavailable, match="the weights are not finite"):
             await anext(answers.stream(PROMPT))
         retrying.cancel()
+
+
+async def test_the_slower_stage_of_a_split_model_makes_progress_after_the_faster_one_is_ready() -> None:
+    network = Network(replica("a", state="loading", progress=0.9))
+    async with network.client() as net, net.answers("it") as answers:
+        await answers.model()
+        before = answers.replicas.moved_at
+        network.tell(replica("a", state="loading", progress=0.2))
+        network.replicas = replace(network.replicas, definition=b"")
+        while answers.replicas.loading[0].progress != 0.2:
+            await answers.replicas.changed(1.0)
+        assert answers.replicas.moved_at > before

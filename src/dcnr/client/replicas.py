@@ -98,8 +98,8 @@ class ReplicaTracker:
         """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
         self.moved_at = 0.0
         """Event loop time of the last progress towards a ready replica. Each restarts the timeout of requests that wait for one."""
-        self._furthest: dict[PeerId, float] = {}
-        """The greatest progress of each PNode in loading the model, since a replica was ready. To repeat a failed load is no progress."""
+        self._failed_at: dict[PeerId, float] = {}
+        """The progress at which each PNode has failed to load the model, since a replica was ready. To get that far again is none."""
         self._client = client
         self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas)
         self._model: Model | None = None
@@ -209,7 +209,7 @@ class ReplicaTracker:
             )
         replicas = [replace(replica, context=replica.context or update.context) for replica in update.replicas]
         self.ready = tuple(replica for replica in replicas if replica.state == "ready")
-        self.loading = tuple(replica for replica in replicas if replica.state == "loading")
+        before, self.loading = self.loading, tuple(replica for replica in replicas if replica.state == "loading")
         if self._model is not None:
             if not (context := self.context):
                 network = analysed(self._model.definition)
@@ -217,12 +217,13 @@ class ReplicaTracker:
             self._model = replace(self._model, context=context)
         self.reason = update.reason
         self.distrusted = frozenset(update.distrusted)
+        for one in before:
+            if all(one.peer != other.peer for other in self.loading):
+                self._failed_at[one.peer] = max(one.progress, self._failed_at.get(one.peer, 0.0))
         if self.ready or update.definition:
-            self._furthest, self.last_reason = {}, ""
-        further = {one.peer: one.progress for one in self.loading if one.progress > self._furthest.get(one.peer, -1.0)}
-        if further or not self._furthest:
+            self._failed_at, self.last_reason = {}, ""
+        if not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading):
             self.moved_at = asyncio.get_running_loop().time()
-        self._furthest |= further
         self.last_reason = update.reason or self.last_reason
         self._notify()
 
