@@ -102,57 +102,55 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
         processes.end()
 
 
-@pytest.mark.trial
-async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_path, monkeypatch):
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    """Starts a process of this version, or with ``old`` one of version 0.2."""
     with tarfile.open(SOURCES["20ec03c"]) as archive:
         archive.extractall(tmp_path, filter="data")
-    processes, store = Processes(tmp_path), str(tmp_path / "store")
+    processes = Processes(tmp_path)
 
+    def start(role, *arguments, old=False):
+        with monkeypatch.context() as patch:
+            if old:
+                patch.setenv("PYTHONPATH", str(tmp_path / "src"))
+            return processes.start(f"{role}-{old}", role, *arguments, "--listen", "127.0.0.1:0", "--insecure")
+
+    yield start
+    processes.end()
+
+
+@pytest.mark.trial
+async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_path, start):
     async def served_by(answers):
         chunks = [chunk async for chunk in answers.stream((1, 2, 3), max_tokens=4, seed=0)]
         assert sum(len(chunk.tokens) for chunk in chunks) == 4
         return chunks[-1].peer, chunks[-1].fingerprint.endswith(KNOWN_ANSWERS["int8"])
 
-    try:
-        arguments = "--listen", "127.0.0.1:0", "--insecure"
-        address = processes.start("orchestrator", "orchestrator", "--store", store, *arguments).address
-        with monkeypatch.context() as released:
-            released.setenv("PYTHONPATH", str(tmp_path / "src"))
-            old = processes.start("old", "pnode", "--bootstrap", address, *arguments)
-        async with dcnr.AsyncClient(address) as net:
-            await net.add_release(Half(MODEL.definition(), b""), name="words")
-            async with net.answers("words") as answers, net.answers("words", "int8") as explicit:
-                assert await served_by(answers) == (old.peer, False)
-                await explicit.model()
-                assert "too old to serve int8 weights" in explicit.reason
-                new = processes.start("new", "pnode", "--bootstrap", address, *arguments)
-                assert await served_by(explicit) == (new.peer, True)
-                while (found := await served_by(answers))[0] == old.peer:
-                    await answers.replicas.changed(1.0)
-                assert found == (new.peer, True)
-    finally:
-        processes.end()
+    address = start("orchestrator", "--store", str(tmp_path / "store")).address
+    old = start("pnode", "--bootstrap", address, old=True)
+    async with dcnr.AsyncClient(address) as net:
+        await net.add_release(Half(MODEL.definition(), b""), name="words")
+        async with net.answers("words") as answers, net.answers("words", "int8") as explicit:
+            assert await served_by(answers) == (old.peer, False)
+            await explicit.model()
+            assert "too old to serve int8 weights" in explicit.reason
+            new = start("pnode", "--bootstrap", address)
+            assert await served_by(explicit) == (new.peer, True)
+            while (found := await served_by(answers))[0] == old.peer:
+                await answers.replicas.changed(1.0)
+            assert found == (new.peer, True)
 
 
 @pytest.mark.trial
-async def test_a_model_is_split_between_pnodes_of_both_versions_under_an_orchestrator_of_0_2(tmp_path, monkeypatch):
-    with tarfile.open(SOURCES["20ec03c"]) as archive:
-        archive.extractall(tmp_path, filter="data")
-    processes, arguments = Processes(tmp_path), ("--listen", "127.0.0.1:0", "--insecure")
+async def test_a_model_is_split_between_pnodes_of_both_versions_under_an_orchestrator_of_0_2(tmp_path, start):
     model = dcnr.templates.gpt(layers=4, dim=256, heads=2, vocab=300, context=16).definition()
-    memory = "--memory", str(LIMITS.serving_overhead_bytes + (7 << 20))
-    try:
-        with monkeypatch.context() as released:
-            released.setenv("PYTHONPATH", str(tmp_path / "src"))
-            address = processes.start("o", "orchestrator", "--store", str(tmp_path / "store"), *arguments).address
-            processes.start("old", "pnode", "--bootstrap", address, *arguments, *memory)
-        processes.start("new", "pnode", "--bootstrap", address, *arguments, *memory)
-        async with dcnr.AsyncClient(address) as net:
-            await net.add_release(Half(model, b""), name="words")
-            async with net.answers("words") as answers:
-                chunks = [chunk async for chunk in answers.stream((1, 2, 3), max_tokens=10, seed=0, logprobs=1)]
-        assert sum(len(chunk.logprobs) for chunk in chunks) == 10
-        assert KNOWN_ANSWERS["fp16"] in chunks[-1].fingerprint.split("-")
-        assert len(chunks[-1].fingerprint.split("-")) == 3
-    finally:
-        processes.end()
+    address = start("orchestrator", "--store", str(tmp_path / "store"), old=True).address
+    for old in (True, False):
+        start("pnode", "--bootstrap", address, "--memory", str(LIMITS.serving_overhead_bytes + (7 << 20)), old=old)
+    async with dcnr.AsyncClient(address) as net:
+        await net.add_release(Half(model, b""), name="words")
+        async with net.answers("words") as answers:
+            chunks = [chunk async for chunk in answers.stream((1, 2, 3), max_tokens=10, seed=0, logprobs=1)]
+    assert sum(len(chunk.logprobs) for chunk in chunks) == 10
+    assert KNOWN_ANSWERS["fp16"] in chunks[-1].fingerprint.split("-")
+    assert len(chunks[-1].fingerprint.split("-")) == 3
