@@ -331,7 +331,7 @@ class Limits:
     download_ahead_bytes: int = 5 << 20
     """Written bytes of a download that may still be buffered, and so do not show the speed. gRPC allows 4 MiB (measured)."""
     max_num_seqs: int = 16
-    """Most sequences in one continuous batch. With 16, decoding on a CPU is limited by arithmetic: more would only make each slower."""
+    """Most sequences in one continuous batch. With 16, decoding on a CPU is limited mostly by arithmetic, so more gain little."""
     parameters_per_serving_thread: int = 16_000_000
     """Model parameters per inference thread. With fewer, the threads of a busy machine mostly wait for each other."""
     max_open_requests: int = 500
