@@ -8,10 +8,12 @@ import errno
 import hashlib
 import os
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import grpc
 import numpy as np
 import pytest
 
@@ -102,6 +104,28 @@ async def test_a_failed_connection_names_the_step_that_failed() -> None:
         async with attached(b, relay), Peer("d") as d:
             wrong = await reason(a, d.id, address)
             assert f"this is pnode {b.id}" in wrong
+
+
+async def test_a_refusal_that_overtakes_the_first_message_keeps_its_status() -> None:
+    """The server's status has reached gRPC's core but not yet the event loop, so the write fails."""
+    server = grpc.server(ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    try:
+        async with transport.open_channel(f"127.0.0.1:{port}", LIMITS, 1000) as channel:
+            for _ in range(200):
+                call = channel.stream_stream("/no/Method")()
+                reading = asyncio.create_task(transport.read(call))
+                with contextlib.suppress(grpc.aio.AioRpcError):
+                    await call.wait_for_connection()
+                with grpc.insecure_channel(f"127.0.0.1:{port}") as other, pytest.raises(grpc.RpcError):
+                    other.unary_unary("/no/Method")(b"")  # Blocks the event loop for a round trip.
+                await transport.write_first(call, b"first")
+                with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                    await reading
+                assert refusal.value.code() is grpc.StatusCode.UNIMPLEMENTED
+    finally:
+        server.stop(None)
 
 
 async def test_the_end_of_a_relay_ends_the_links_through_it() -> None:

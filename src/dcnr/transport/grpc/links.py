@@ -214,9 +214,8 @@ class LinkHub:
         nonce = secrets.token_hex(16)
         call = dial.call = channel.stream_stream(METHOD)()
         timer = asyncio.get_running_loop().call_later(self.limits.dial_timeout_s, call.cancel)
-        # If a call is cancelled before it has started, a write never returns, but a read does.
         begun = self._begun.get(peer)
-        writing = asyncio.ensure_future(call.write(self._hello(nonce, peer, begun)))
+        writing = transport.write_first(call, self._hello(nonce, peer, begun))
         try:
             data = await transport.read(call)
         except BROKEN as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import logging
 import socket
@@ -212,6 +213,21 @@ async def read(call: Any) -> Any:
         if not task.cancelled():
             task.exception()
         raise
+
+
+def write_first(call: Any, message: bytes) -> asyncio.Task[None]:
+    """Start writing the first message of a client's stream, whose outcome the caller learns by reading. It is a task because a write to a
+    call that is cancelled before it has started never returns, but a read does.
+
+    The write fails if the server refuses the call without reading. ``call.write`` would then replace the server's status with INTERNAL,
+    so this uses the layer below it."""
+
+    async def write() -> None:
+        with contextlib.suppress(*BROKEN):
+            await call.wait_for_connection()
+            await call._cython_call.send_serialized_message(message)
+
+    return asyncio.create_task(write())
 
 
 def decoded(reply: Any) -> Any:

@@ -283,8 +283,7 @@ class Tunnels:
         call = channel.stream_stream(f"/{SERVICE.full_name}/{method}")()
         # The relay itself waits for the other end for as long.
         timer = asyncio.get_running_loop().call_later(2 * self._limits.dial_timeout_s, call.cancel)
-        # If a call is cancelled before it has started, a write never returns, but a read does.
-        writing = asyncio.ensure_future(call.write(relay_pb2.RelayedBytes(to=to).SerializeToString()))
+        writing = transport.write_first(call, relay_pb2.RelayedBytes(to=to).SerializeToString())
         stream = _RelayStream(channel=channel, call=call, opened_at=asyncio.get_running_loop().time())
         joined = False
         try:
