@@ -14,7 +14,7 @@ import typer.main
 import typer.testing
 from hypothesis import settings
 
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
 from tests.coroutines import pytest_pyfunc_call
 from tests.s3_server import _server, s3, s3_alone
 from tests.sources import ROOT
@@ -23,6 +23,8 @@ __all__ = ["_server", "pytest_pyfunc_call", "s3", "s3_alone"]
 
 for name in [name for name in os.environ if name.startswith(("DCNR_", "AWS_"))]:
     del os.environ[name]
+# The portable worker process loads torch again, which takes seconds. Tests of mixed machines remove this.
+os.environ[OFFER_PORTABLE] = "0"
 # Before anything loads torch: the test processes share the cores, and the number of threads reaches bits.
 os.environ["OMP_NUM_THREADS"] = os.environ["MKL_NUM_THREADS"] = "1"
 # Threads of one process that wait for each other would take the cores from the other processes.

@@ -8,6 +8,8 @@ from dcnr.limit_aliases import with_aliases
 
 PROTOCOL_VERSION_MIN = 1
 PROTOCOL_VERSION_MAX = 1
+TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
+"""Package index with torch's CPU builds."""
 GROUP_VERSION = 1
 """Version of the RPCs between a group's leader and its group machines, which must all have the same."""
 GROUP_SECRET_DIGITS = 32
@@ -64,6 +66,10 @@ class Limits:
     """Least timeout for the next result of a busy worker: twice ``engine_step_s``."""
     worker_first_result_s: float = 3600.0
     """Least timeout for a worker's first task of a kind. A microbatch of 2,048 tokens of a 1B model takes 20 minutes on a slow core."""
+    gpu_start_s: float = 100.0
+    """Deadline for a GPU's process to load torch and pass its self-test, and for each piece of weights that it gets."""
+    gpu_patience_s: float = 20.0
+    """Time that a GPU may take for a batch, in addition to 30 times its usual time, or ten times the CPU's. After that it counts as hanging."""
     worker_proven_s: float = 3600.0
     """Uptime of a worker after which its timeouts, which double with each replacement, are reset. It doubles with them."""
     home_scan_s: float = 10.0

@@ -11,6 +11,8 @@ from dcnr.devtools.bench import scale, scale_lora, scale_simulated
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 
+FLEETS = "exact", "mixed", "exact_audited", "mixed_audited"
+
 
 def test_the_simulated_figures_stand_beside_their_goals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale_simulated, "MODEL", {"layers": 1, "dim": 64, "heads": 2, "vocab": 512, "context": 64})
@@ -21,10 +23,11 @@ def test_the_simulated_figures_stand_beside_their_goals(monkeypatch: pytest.Monk
     figures = {figure["figure"]: figure for figure in map(json.loads, lines)}
     assert list(figures) == [
         *("speed_1", "speed_2", "sent_2", "speed_8", "sent_8", "orchestrator_8", "speed_8_with_delay"),
-        *("growth", "eight_pnodes_of_two"),
+        *("growth", *(f"fleet_8_{name}" for name in FLEETS), "eight_pnodes_of_two"),
     ]
     assert figures["speed_8"]["holds"] == (figures["speed_8"]["value"] >= 1400)
     assert figures["sent_2"]["holds"]
+    assert figures["fleet_8_mixed"]["value"] > 1.2 * figures["fleet_8_exact"]["value"]
     assert 2 < figures["eight_pnodes_of_two"]["value"] <= 4
 
 
@@ -39,6 +42,12 @@ def test_lora_is_simulated_without_and_with_audits(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(scale_lora, name, value)
     lines = dcnr("bench", "scale", "--lora", "--rounds", "1", "--pnodes", "5").stdout.splitlines()
     figures = {figure["figure"]: figure for figure in map(json.loads, lines)}
-    assert list(figures) == ["lora_5_4096", "founder_upload_5", "base_5", "lora_5_4096_audited"]
+    assert list(figures) == [
+        "lora_5_4096",
+        "founder_upload_5",
+        "base_5",
+        "lora_5_4096_audited",
+        *(f"lora_fleet_5_{name}" for name in FLEETS),
+    ]
     assert (figures["lora_5_4096"]["holds"], figures["founder_upload_5"]["holds"]) == (False, True)
     assert figures["lora_5_4096_audited"]["audits_per_step"] > 0

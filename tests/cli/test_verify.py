@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -10,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.cli.processes.recomputing import run_child
+from dcnr.cli.processes.recomputing import recompute, run_child
 from dcnr.cli.session import begun_before, check_range
 from dcnr.errors import ComputeError, NotFound, UsageError
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
 from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.session.log import Author, Entry, Kind
-from dcnr.trust.recomputation import classes_of, combined, plan
+from dcnr.trust.recomputation import RecordedSteps, classes_of, combined, plan
 
 
 def placed(index: int, base: int, classes: Mapping[str, str], kind: Kind = Kind.ROLLBACK) -> Entry:
@@ -123,16 +122,11 @@ def test_a_recomputing_process_that_is_killed_is_an_error(tmp_path: Path, monkey
         list(run_child("", [tmp_path], 1, portable=False))
 
 
-def test_another_class_is_no_difference(tmp_path: Path) -> None:
+def test_another_class_is_no_difference() -> None:
     """What another processor or torch would compute says nothing about the steps: nothing is compared."""
-    (tmp_path / "request.json").write_text(json.dumps({"threads": 1, "portable": False, "numeric_class": "0" * 64}))
-    done = subprocess.run(
-        [sys.executable, "-m", "dcnr.cli.processes.verify_child", str(tmp_path)],
-        capture_output=True,
-        text=True,
-        timeout=100,
+    empty = {"base_step": 0, "base_objects": {}, "states": {1: {}}, "losses": {}}
+    recorded = RecordedSteps(
+        session="", record=b"", definition=b"", numeric_class="0" * 64, threads=1, portable=False, **empty
     )
-    assert done.returncode == 1
-    assert done.stdout == ""
-    assert "by class 00000000. Nothing was compared" in done.stderr
-    assert done.stderr.count("\n") == 1
+    with pytest.raises(ComputeError, match=r"by class 00000000\. Nothing was compared"):
+        recompute("", recorded)

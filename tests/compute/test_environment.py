@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import shutil
 import subprocess
 import sys
 from functools import cache
@@ -88,8 +89,8 @@ def test_portable_settings_stand_before_numpy_and_torch_are_imported() -> None:
 
 
 @portable_machine
-def test_a_portable_class_leaves_out_who_made_the_cpu() -> None:
-    assert _prepared_as_portable()[-1].split() == ["portable", "torch", "numpy", "libc", "threads", "kernels"]
+def test_a_portable_class_leaves_out_the_cpu_and_the_versions() -> None:
+    assert _prepared_as_portable()[-1].split() == ["portable", "threads", "kernels"]
 
 
 @portable_machine
@@ -111,3 +112,15 @@ def test_without_torch_the_message_says_how_to_install_it(monkeypatch: pytest.Mo
     ):
         prepare(1)
     assert check_torch().fix.startswith(INSTALL_TORCH)
+
+
+@portable_machine
+@pytest.mark.trial
+@pytest.mark.timeout(1800)
+@pytest.mark.skipif(shutil.which("qemu-x86_64") is None, reason="needs Debian's qemu-user")
+def test_an_emulated_intel_cpu_has_the_portable_class_and_trains_the_same_bits():
+    def printed(*emulator):
+        command = [*emulator, sys.executable, "-m", "tests.compute.portable_run"]
+        return subprocess.run(command, capture_output=True, check=True).stdout
+
+    assert printed("qemu-x86_64", "-cpu", "Haswell,vendor=GenuineIntel") == printed() != b""

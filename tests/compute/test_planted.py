@@ -26,7 +26,7 @@ PLANTED = {
     "a width is taken from the running step": (
         QuantizedGradients._add,
         "self.forms[name] = gradient.shape, gradient.dtype",
-        "self.forms[name] = gradient.shape, gradient.dtype; self._scales[name].fill_(values.abs().max() / 127)",
+        "self.forms[name] = gradient.shape, gradient.dtype; self.scales[name].fill_(values.abs().max() / 127)",
         grouping,
     ),
     "NaN in one microbatch is cast to a whole number": (

@@ -110,7 +110,7 @@ def test_machines_of_all_kinds_come_and_go(tmp_path: Path) -> None:
         network.start_orchestrator()
         following.until_further_step()
         for updates in (False, True):
-            assert not run.info().twins, "all have the same operator"
+            until(lambda: run.info().twins)  # Machines of the only operator are each other's second updater.
             updater = run.info().placement[0].peer
             lost = next(n for n, each in enumerate(network.pnodes) if (each.peer == updater) == updates)
             network.kill(lost)
@@ -122,7 +122,7 @@ def test_machines_of_all_kinds_come_and_go(tmp_path: Path) -> None:
         assert run.losses == alone.losses
         assert weights(run, stored) == weights(alone, stored)
         kinds = [Entry.from_bytes(entry).kind for entry in run.files().entries]
-        assert kinds.count(Kind.ROLLBACK) >= 1
+        assert Kind.REPLACE in kinds
 
 
 @pytest.mark.trial

@@ -21,7 +21,7 @@ def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
         run = net.train(small_gpt(), text_like_columns(), steps=6, checkpoint_every=3, exact="portable")
         events = iter(run)
         waiting = next(event for event in events if isinstance(event, Waiting))
-        assert "dcnr pnode --portable" in waiting.reason
+        assert "--portable" in waiting.reason
         local.portable = True
         portable = local.start_pnode()
         placed = [event for event in events if isinstance(event, Placed)]

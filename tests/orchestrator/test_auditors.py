@@ -125,11 +125,17 @@ def test_an_audit_ends_with_the_link_to_its_auditor_and_nobody_is_late(monkeypat
 
 
 def test_an_audit_does_not_wait_if_nobody_could_do_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    office = Office(monkeypatch, audited=node("x"), same=node("x"), other=node(numeric_class="two"))
+    office = Office(monkeypatch, audited=node("x"), same=node("x"), other=node("y", numeric_class="two"))
     office.find()
     assert office.found == [None]
     office.find(across=True)
     assert office.found == [None, "other"]
+
+
+def test_machines_of_the_only_operator_audit_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    office = Office(monkeypatch, audited=node("x"), same=node("x"))
+    office.find()
+    assert office.found == ["same"]
 
 
 def test_an_audit_ends_its_search_with_the_session(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -88,7 +88,7 @@ def test_the_only_updater_says_what_a_second_one_needs() -> None:
     (text,) = second_updaters(data_parallel(1 << 30))
     assert text.endswith("MiB of free memory and the same numeric class")
     (text,) = second_updaters(data_parallel(1 << 30, 1 << 30, certified=1))
-    assert "a certificate of another operator" in text
+    assert "a certificate of an operator" in text
 
 
 def test_the_only_updater_names_a_pnode_that_qualifies_as_the_second() -> None:

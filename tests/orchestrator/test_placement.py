@@ -416,11 +416,13 @@ def test_a_portable_session_is_placed_on_portable_pnodes_alone() -> None:
     problem = replace(a_problem(a_chain(8), (ordinary, portable, other), rows=512), features=(PORTABLE,))
     assert set(solved(problem).spots.values()) == {portable.peer}
     start = "start one with `dcnr pnode --portable`"
-    refusal = f"2 PNodes compute without the portable kernels: {start}"
+    refusal = "2 PNodes compute without the portable kernels: start one with --portable (`dcnr pnode`, `dcnr join`)"
     assert solve(replace(problem, candidates=(ordinary, other))) == refusal
     full = solve(replace(problem, candidates=(ordinary, replace(portable, memory_bytes=1))))
     assert isinstance(full, str)
-    assert full.endswith(f"1 PNode computes without the portable kernels: {start}")
+    assert full.endswith(
+        "1 PNode computes without the portable kernels: start one with --portable (`dcnr pnode`, `dcnr join`)"
+    )
     assert (
         solve(replace(problem, candidates=()))
         == f"no PNode is connected: {start}, in a community with `dcnr join`, or wait for one to join"

@@ -53,7 +53,7 @@ def test_the_second_updater_has_the_class_and_the_memory_and_is_lost_on_its_own(
     assert second({}, {}, {}) == "p1"
     for obstacle in ({"contributing_class": "b"}, {"memory_bytes": 1 << 20}, {"trusted": False}, {"operator": "one"}):
         assert second({"operator": "one"}, obstacle, {"operator": "other"}) == "p2"
-        assert second({"operator": "one"}, obstacle) is None
+        assert second({"operator": "one"}, obstacle) == ("p1" if "operator" in obstacle else None)
     assert second({"hostname": "one"}, {"hostname": "one"}, {"hostname": "other"}) == "p2"
     assert second({"hostname": "one"}, {"hostname": "one"}) == "p1"
 

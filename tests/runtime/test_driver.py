@@ -587,8 +587,9 @@ def test_objects_kept_for_others_are_found_at_home_and_discarded_alone(tmp_path:
         got = await world.ends_in(Download(size_bytes=7, sha256=names[foreign], address="p:1", **common), *ended)
         assert isinstance(got, Downloaded)
         assert got.local
-        put = Upload(size_bytes=3, sha256=names[own], address="p:1", **common)
-        assert await world.ends_in(put, *ended) == Uploaded(id=1)
+        for data in (own, foreign):
+            put = Upload(size_bytes=len(data), sha256=names[data], address="p:1", **common)
+            assert await world.ends_in(put, *ended) == Uploaded(id=1)
         effects: list[Effect] = [Admit(session=SESSION, token="t"), Discard(session=SESSION, keep=(), guarded=True)]
         world.machine.answer = lambda e: effects * isinstance(e, Tick)
         world.driver.post(Tick())
@@ -596,7 +597,7 @@ def test_objects_kept_for_others_are_found_at_home_and_discarded_alone(tmp_path:
             pass
 
     world.run(drive)
-    assert world.transfer.addresses == ["p:1"]
+    assert world.transfer.addresses == ["p:1"] * 2
     assert admitted == [(SESSION, "t")]
     assert world.home.snapshot(SESSION, names[own]) == own
 

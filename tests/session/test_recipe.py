@@ -151,7 +151,7 @@ def test_only_a_portable_recipe_says_so() -> None:
     portable = Recipe(steps=1, exact="portable")
     assert portable.to_json()["exact"] == "portable"
     assert Recipe.from_json(portable.to_json()) == portable
-    with pytest.raises(UsageError, match="exact must be best or portable, found 'strict'"):
+    with pytest.raises(UsageError, match="exact must be best, portable or mixed, found 'strict'"):
         Recipe(steps=1, exact="strict")
 
 

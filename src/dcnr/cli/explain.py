@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.nodes import group_of, upload_speed
+from dcnr.cli.nodes import gpu_of, group_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.plan import as_candidate, forecast, placement_problem, unfit_reason
+from dcnr.cli.remarks import idle_remark, session_models
 from dcnr.cli.show.output import Verbose, command, moment, print_fields, print_json, size
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.ids import PeerId, VNodeId
-    from dcnr.model.network import Network
     from dcnr.protocol.messages import EventRecord, NodeInfo, SessionInfo
 
 
@@ -122,40 +122,6 @@ def _stage_text(stage: Mapping[str, Any]) -> str:
     return f"{text}, idle for {stage['idle']:.0%} of a step"
 
 
-def _models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
-    """Returns two graphs of a session's model: as written in its file, and after the rewrites with which it is trained."""
-    from dcnr.model.analysis import analyse
-    from dcnr.model.rewrite import rewritten
-    from dcnr.session.record import Record
-
-    written = analyse(net.network(info.network)[1])
-    return written, rewritten(written, Record.from_bytes(info.record).rewrites)
-
-
-def idle_remark(net: Client, info: SessionInfo) -> str:
-    """Says that a data-parallel session has too few microbatches for the cores of the connected PNodes, and the remedy; '' = it has not."""
-    from dcnr.orchestrator.placement.data_parallel import contributing
-    from dcnr.orchestrator.placement.occupancy import idle_cores
-    from dcnr.orchestrator.placement.refusals import usable
-    from dcnr.orchestrator.placement.search import place_updaters
-    from dcnr.session.record import Record
-
-    recipe = Record.from_bytes(info.record).recipe
-    if not recipe.gradient_bits or recipe.redundancy > 1:
-        return ""
-    # The session itself may have reserved the memory already.
-    nodes = [
-        replace(node, memory_free_bytes=node.capabilities.memory_bytes)
-        for node in net.nodes()
-        if not unfit_reason(node)
-    ]
-    if recipe.microbatches >= sum(node.capabilities.threads for node in nodes):
-        return ""
-    problem = placement_problem(*_models(net, info), recipe, map(as_candidate, nodes))
-    placement = place_updaters(problem, usable(problem)[0])
-    return "" if isinstance(placement, str) else idle_cores(recipe, contributing(problem, placement).threads.values())
-
-
 def _expected(
     net: Client, info: SessionInfo, spots: Mapping[VNodeId, PeerId], peer: str | None = None
 ) -> dict[str, Any]:
@@ -166,7 +132,7 @@ def _expected(
     candidates = [as_candidate(node) for node in net.nodes()]
     if not spots or not {c.peer for c in candidates}.issuperset(spots.values()):
         return {}
-    recipe, (written, run) = Record.from_bytes(info.record).recipe, _models(net, info)
+    recipe, (written, run) = Record.from_bytes(info.record).recipe, session_models(net, info)
     prediction = forecast(run, recipe, spots, predicted(placement_problem(written, run, recipe, candidates), spots))
     # The measurements belong to the newest placement.
     measured = info.measured if spots == {place.vnode: place.peer for place in info.placement} else ()
@@ -241,7 +207,7 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
     vnode, held = VNodeId(name), {place.vnode: place.peer for place in info.placement}
     inside = ""
     if vnode not in held:
-        written, run = _models(net, info)
+        written, run = session_models(net, info)
         if vnode not in run.vnodes:
             absorbed = computed_in(written, run)
             if vnode not in absorbed:
@@ -297,6 +263,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "state": f"{info.colour}, heard {info.silent_s:.1f} s ago",
         "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' * (threads != 1)}, "
         f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
+        "gpu": gpu_of(info),
         "group": group_of(info),
         "free": size(info.memory_free_bytes),
         "upload": upload_speed(info),
@@ -334,7 +301,9 @@ def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> s
             replace(node, memory_free_bytes=node.capabilities.memory_bytes) if node.descriptor.peer in hosts else node
             for node in nodes
         ]
-        problem = placement_problem(*_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers))
+        problem = placement_problem(
+            *session_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers)
+        )
         local = tuple(replace(one, link_bytes_per_s=LINK_BYTES_PER_S) for one in problem.candidates)
         if uses(replace(problem, candidates=local)) and not uses(problem):
             reasons.append(

@@ -17,9 +17,20 @@ import typer
 
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import has_packages, is_local
-from dcnr.cli.options import MACHINE_NAME, RELAY, CacheLimitOption, GroupOption, LeadOption, MemoryOption
+from dcnr.cli.options import (
+    MACHINE_NAME,
+    PORTABLE,
+    RELAY,
+    CacheLimitOption,
+    DeviceOption,
+    GpuMemoryOption,
+    GroupOption,
+    LeadOption,
+    MemoryOption,
+)
 from dcnr.cli.parsing import (
     parse_cache_limit,
+    parse_gpu,
     parse_group,
     parse_listen,
     parse_memory,
@@ -56,7 +67,7 @@ def _home(given: Path | None) -> Path:
 
 @headings(
     {
-        "Resources": "memory threads cache_limit up down",
+        "Resources": "memory threads device gpu_memory cache_limit up down portable",
         "This machine": "name http defaults home",
         "Connections": "lan listen relay http_proxy",
         "Group of machines": "lead group",
@@ -74,6 +85,9 @@ def join(
     threads: Annotated[
         int | None, typer.Option(min=1, help="Threads that compute. Default: half of the cores.")
     ] = None,
+    device: DeviceOption = None,
+    gpu_memory: GpuMemoryOption = None,
+    portable: Annotated[bool | None, typer.Option("--portable/--no-portable", help=PORTABLE)] = None,
     cache_limit: CacheLimitOption = None,
     up: Annotated[
         str | None,
@@ -140,6 +154,9 @@ def join(
     given: dict[str, Any] = {
         "memory": memory,
         "threads": threads,
+        "device": device,
+        "gpu_memory": gpu_memory,
+        "portable": portable,
         "cache_limit": cache_limit,
         "up": up,
         "down": down,
@@ -159,6 +176,8 @@ def join(
         "listen": parse_listen(chosen["listen"]) if "listen" in chosen else None,
         "memory_bytes": parse_memory(chosen.get("memory")),
         "threads": chosen.get("threads") or max(1, usable_cores() // 2),
+        **parse_gpu(chosen.get("device"), chosen.get("gpu_memory")),
+        "portable": chosen.get("portable", False),
         "cache_limit_bytes": parse_cache_limit(chosen.get("cache_limit")),
         "relay": chosen.get("relay", False),
         "name": chosen.get("name", ""),
@@ -180,7 +199,7 @@ def join(
             home=folder,
             memory_bytes=options["memory_bytes"],
             threads=options["threads"],
-            portable=False,
+            portable=options["portable"],
             low_priority=True,
             tell=_tell,
             restart_with=restart_with,

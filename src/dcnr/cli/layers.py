@@ -24,8 +24,8 @@ from dcnr.cli.show.output import warn
 from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
-OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_KERNELS", "DCNR_TORCH")
-"""``DCNR_`` variables that are not options: processes pass the first four to their children, and ``make`` reads the last."""
+OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_KERNELS", "DCNR_OFFER_PORTABLE", "DCNR_TORCH")
+"""``DCNR_`` variables that are not options: processes pass the first five to their children, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
@@ -33,8 +33,8 @@ ANYWHERE = ("--config", "--debug", "--verbose")
 
 Command = Any
 """Type of Typer's commands, groups and parameters, whose classes are private to Typer."""
-PAGES = {"up": "127.0.0.1:8000", "join": "127.0.0.1:8001"}
-"""Default dashboard address of each command that has ``--http``."""
+BARE = {"up": ("--http", "127.0.0.1:8000"), "join": ("--http", "127.0.0.1:8001"), "doctor": ("--device", "auto")}
+"""For each command with an option whose value can be left out: the option, and its value then."""
 
 
 class Root(TyperGroup):
@@ -46,7 +46,7 @@ class Root(TyperGroup):
             option.parameter.show_envvar = False  # One rule names them all: docs/reference/configuration.md.
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, _with_address(_hoisted(args)))
+        return super().parse_args(ctx, _with_values(_hoisted(args)))
 
     def invoke(self, ctx: Any) -> Any:
         """Runs the command. On a usage error, suggests the option that another tool's name stands for, or quotes if the shell has expanded
@@ -66,11 +66,11 @@ class Root(TyperGroup):
             raise
 
 
-def _with_address(arguments: list[str]) -> list[str]:
-    """Gives ``--http`` without a value the command's default dashboard address."""
-    address = next((PAGES[word] for word in arguments if word in PAGES), None)
+def _with_values(arguments: list[str]) -> list[str]:
+    """Gives an option of :data:`BARE` its value if that is left out."""
+    option, value = next((BARE[word] for word in arguments if word in BARE), (None, None))
     return [
-        f"{word}={address}" if address and word == "--http" and following.startswith("-") else word
+        f"{word}={value}" if word == option and following.startswith("-") else word
         for word, following in zip(arguments, [*arguments[1:], "-"], strict=False)
     ]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json as json_module
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -13,6 +14,8 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.plan import as_candidate, unfit_reason
+from dcnr.cli.remarks import mixed_remark
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, command, moment, print_json, print_table, printable, say, size, warn
 from dcnr.errors import UsageError
@@ -68,6 +71,7 @@ def nodes(
         present = [info for info in infos if info.colour != "gone" and not info.excluded]
         none_trusted = bool(present) and all(info.untrusted for info in present) and not json
         may_certify = none_trusted and is_operator(net)
+        slower = [] if json else _slower_sessions(net, infos)
     if json:
         for info in infos:
             print_json(
@@ -92,6 +96,10 @@ def nodes(
                     "upload_source": info.upload_source,
                     "numeric_class": info.capabilities.numeric_class,
                     "class_facts": info.capabilities.class_facts,
+                    "portable_class": info.capabilities.portable_class or None,
+                    "gpu": info.capabilities.accelerator or None,
+                    "gpu_gflops": info.capabilities.accelerator_gflops,
+                    "gpu_memory_bytes": info.capabilities.accelerator_bytes,
                     "vnodes": info.vnodes,
                     "tasks_done": info.tasks_done,
                     "servings": [asdict(serving) for serving in info.servings],
@@ -150,7 +158,11 @@ def nodes(
         for part in (part for info in infos for part in info.contributions if part.session == session):
             if part.second_updater:
                 remark(f"  {part.second_updater}")
+    for advice in slower:
+        say(advice)
     for info in present:
+        if gpu := gpu_of(info):
+            remark(f"PNode {info.descriptor.peer} has a GPU for sessions with --exact mixed: {gpu}")
         if info.upload_source and Verbose.on:
             remark(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")
     for info in infos:
@@ -166,6 +178,25 @@ def nodes(
         if info.quarantine and not info.excluded:
             until = moment(time.time() + info.quarantine_s)
             remark(f"PNode {info.descriptor.peer} gets no work until {until}: {info.quarantine}")
+
+
+def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:
+    """Returns the advice for each running session that would be faster with ``--exact mixed``."""
+    from dcnr.orchestrator.placement.numeric_classes import are_alike
+
+    if are_alike([as_candidate(info) for info in infos if not unfit_reason(info)]):
+        return []
+    running = (run for run in net.sessions() if run.state == "running")
+    return [advice for run in running if (advice := mixed_remark(net, run))]
+
+
+def gpu_of(info: NodeInfo) -> str:
+    """Describes the GPU of a PNode; '' if it has none that has passed its self-test."""
+    offered = info.capabilities
+    return (
+        offered.accelerator
+        and f"{offered.accelerator[:80]}, {offered.accelerator_gflops:,.0f} GFLOP/s, {size(offered.accelerator_bytes)}"
+    )
 
 
 def group_of(info: NodeInfo) -> str:

@@ -124,11 +124,23 @@ CacheLimitOption = Annotated[
         help="Disk space of a PNode for the weights of models that it keeps between sessions, such as 10GiB. Default: 32GiB.",
     ),
 ]
-PortableOption = Annotated[
-    bool,
+PORTABLE = (
+    "Also compute pipelines with the portable kernels, which give the same bits on x86 CPUs with AVX2 and can be slower. Data-parallel "
+    "sessions need no option."
+)
+PortableOption = Annotated[bool, typer.Option("--portable", help=PORTABLE)]
+DeviceOption = Annotated[
+    str | None,
     typer.Option(
-        "--portable",
-        help="Use kernels that are meant to give the same bits on every x86 CPU with AVX2. They can be slower.",
+        "--device",
+        metavar="DEVICE",
+        help="The GPU for sessions with --exact mixed: auto (one that torch finds), cpu (none), cuda:N or mps. Default: auto.",
+    ),
+]
+GpuMemoryOption = Annotated[
+    str | None,
+    typer.Option(
+        "--gpu-memory", metavar="SIZE", help="GPU memory to use, such as 4GiB. Default: 80 % of what is free."
     ),
 ]
 StoreOption = Annotated[

@@ -42,6 +42,16 @@ def parse_memory(text: str | None) -> int | None:
     return size
 
 
+def parse_gpu(device: str | None, memory: str | None) -> dict[str, Any]:
+    """Parses ``--device`` and ``--gpu-memory`` into the arguments ``device`` and ``gpu_memory_bytes``."""
+    from dcnr.roles.gpu import check_device
+
+    memory_bytes = parse_size(memory, "--gpu-memory") if memory else 0
+    if memory and not memory_bytes:
+        raise UsageError(f"--gpu-memory {memory}: to use no GPU, give --device cpu")
+    return {"device": check_device(device or "auto"), "gpu_memory_bytes": memory_bytes}
+
+
 def parse_cache_limit(text: str | None) -> int:
     """Parses ``--cache-limit`` into bytes. 0 keeps no weights that are not in use."""
     return LIMITS.weight_cache_bytes if text is None else parse_size(text, "--cache-limit")

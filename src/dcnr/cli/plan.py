@@ -30,6 +30,7 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.lora import LoRA
 from dcnr.session.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
+from dcnr.session.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -43,7 +44,7 @@ CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at
 NOT_WITH_TWINS = (
     "not with --redundancy 2, which computes the stages of a pipeline twice; without it, gradient sums are audited"
 )
-PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link")
+PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link", "gpu_gflops", "gpu_memory")
 USABLE = ("green", "yellow")
 DELAY_GAIN = 1.25
 """Minimum speedup for which ``--delay 1`` is suggested; a smaller one is not worth the higher loss."""
@@ -102,6 +103,11 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
         link = parse_size(str(entry["link"])) if "link" in entry else LINK_BYTES_PER_S
         if link < 1:
             raise UsageError(f"{where}: found link {entry['link']!r}, expected bytes per second (100M) above 0")
+        gpu_gflops = entry.get("gpu_gflops", 0)
+        if not isinstance(gpu_gflops, int | float) or not 0 <= gpu_gflops < float("inf"):
+            raise UsageError(f"{where}: found gpu_gflops {gpu_gflops!r}, expected a number above 0")
+        if bool(gpu_gflops) != ("gpu_memory" in entry):
+            raise UsageError(f"{where}: a GPU needs both gpu_gflops and gpu_memory (8GiB)")
         if name in candidates:
             raise UsageError(f"{where}: the name {name!r} is used twice")
         candidates[name] = Candidate(
@@ -114,6 +120,8 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             threads=threads,
             memory_bytes=parse_size(str(entry["memory"])),
             link_bytes_per_s=link,
+            gpu_gflops=float(gpu_gflops),
+            gpu_bytes=parse_size(str(entry.get("gpu_memory", 0))),
         )
     return tuple(candidates.values())
 
@@ -121,13 +129,20 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
 def as_candidate(info: NodeInfo) -> Candidate:
     from dcnr.orchestrator.placement.problem import candidate
 
-    return candidate(
+    found = candidate(
         info.descriptor.peer,
         info.capabilities,
         info.memory_free_bytes,
         trusted=not info.untrusted,
         upload_bytes_per_s=info.upload_bytes_per_s,
     )
+    return replace(found, operator=info.operator)
+
+
+def mixed_advice(speedup: float) -> str:
+    """Describes the predicted ``speedup`` of ``--exact mixed``; '' if that is 0."""
+    text = f"about {speedup:.1f} times as fast with --exact mixed, which uses every CPU type and GPU at its full speed"
+    return f"{text}; repeating such a run gives other bits" if speedup else ""
 
 
 def placement_problem(written: Network, run: Network, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
@@ -218,8 +233,8 @@ def plan(
         typer.Option(
             metavar="FILE",
             help="Plan for the PNodes in a YAML or JSON file: `- {name: laptop, memory: 4GiB, gflops: 50, threads: 4, link: "
-            "100M}`, one per line. link is in bytes per second; numeric_class can replace threads. Default: the PNodes "
-            "of the running network.",
+            "100M}`, one per line. link is in bytes per second; numeric_class can replace threads; gpu_gflops and gpu_memory "
+            "describe a GPU. Default: the PNodes of the running network.",
         ),
     ] = None,
     optimizer: OptimizerOption = "adamw",
@@ -237,9 +252,11 @@ def plan(
     from dcnr.model.metrics import predicts_tokens
     from dcnr.model.rewrite import TRAINING, rewritten
     from dcnr.orchestrator.audit.pipeline.twins import paired
+    from dcnr.orchestrator.placement.data_parallel import mixed_speedup
     from dcnr.orchestrator.placement.problem import fill_of
     from dcnr.orchestrator.placement.search import solve
     from dcnr.session.fit import context_of
+    from dcnr.trust.tolerance import why_not_mixed
 
     redundancy = options.pop("redundancy")
     chosen = TrainOptions(
@@ -280,6 +297,8 @@ def plan(
     if measured.manifest is not None and measured.manifest.tokenizer is not None:
         context_of(source.written, measured.manifest, recipe)
     run = rewritten(source.written, (*TRAINING, *recipe.rewrites))
+    if recipe.mixed and (reason := why_not_mixed(run)):
+        raise UsageError(f"--exact mixed: {reason}")
     problem = replace(
         placement_problem(source.written, run, recipe, candidates), fill=fill_of(measured.manifest, recipe)
     )
@@ -291,14 +310,18 @@ def plan(
     if isinstance(solution, str):
         raise NoCapacity(f"{solution}. That is for training; inference needs {fit}" if fit else solution)
     prediction = forecast(run, recipe, solution.spots, solution.stages)
+    speedup = mixed_speedup(problem, recipe.microbatches, 0.0 if solution.data_parallel else prediction["step_s"])
+    mixed = NOT_REPEATABLE if recipe.mixed else mixed_advice(speedup)
+    remarks = inference | ({"exactness": mixed} if mixed else {})
+    more = {"inference_bytes": serving, "mixed_speedup": speedup or None}
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         from dcnr.cli.plan_session import print_session, session_forecast
 
         found = session_forecast(source, measured, recipe, problem, solution, prediction["step_s"])
         if json:
-            print_json(found | {"inference_bytes": serving})
+            print_json(found | more)
         else:
-            print_session(found, recipe, measured, names, inference)
+            print_session(found, recipe, measured, names, remarks)
         return
     unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
     for stage in prediction["stages"]:
@@ -309,7 +332,7 @@ def plan(
     if json:
         prediction["shared"] = data_parallel
         named = {"network": run.id, "name": run.definition.name, "rewrites": list(run.rewrites)}
-        print_json(named | {"window": solution.window, "inference_bytes": serving} | prediction)
+        print_json(named | {"window": solution.window} | more | prediction)
         return
     print_fields(
         {
@@ -318,7 +341,7 @@ def plan(
             "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
             "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} in flight",
             "data-parallel": NOT_WITH_TWINS if problem.twins else _advice(data_parallel, prediction, recipe),
-            **inference,
+            **remarks,
             **({"caution": CAUTION} if prediction["underestimated"] else {}),
         }
     )

@@ -13,12 +13,13 @@ from dcnr.ids import PeerId
 from dcnr.membership.names import Names
 from dcnr.model.memory import state_bytes
 from dcnr.orchestrator.placement.cost import units_of
-from dcnr.orchestrator.placement.data_parallel import contributing, costs_of
+from dcnr.orchestrator.placement.data_parallel import StepEstimator, costs_of
 from dcnr.orchestrator.placement.occupancy import idle_cores
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
 from dcnr.session.recipe import Recipe
 from dcnr.session.shards import trained_values
 
+UNUSED_SHOWN = 5
 SNAPSHOTS_IN_HOME = 4
 """States of the trained weights in a host's home: the newest complete snapshot and the next one, its own and those of another host."""
 
@@ -32,12 +33,15 @@ def session_forecast(
         network, recipe, placement.window, placement.spots, placement.standbys, data_parallel=placement.data_parallel
     )
     step_s, idle, sent_bytes = pipeline_s, "", 0
+    gpus: set[PeerId] = set()
+    unused: dict[PeerId, str] = {}
     threads = {peer: here[peer].threads for peer in placement.stages}
     microbatches = dict.fromkeys(threads, recipe.microbatches)
     if placement.data_parallel:
-        estimator = contributing(problem, placement)
-        step, threads = estimator.step(recipe.microbatches), estimator.threads
+        estimator = StepEstimator(problem, placement, untrusted=True)
+        step, threads, gpus = estimator.step(recipe.microbatches), estimator.threads, estimator.gpus
         step_s, microbatches, sent_bytes = step.step_s, step.microbatches, step.sent_bytes
+        unused = estimator.unused
         idle = idle_cores(recipe, threads.values())
         needs = {peer: estimator.memory_bytes(peer) for peer in threads}
     pnodes = [here[peer] for peer in threads]
@@ -67,6 +71,7 @@ def session_forecast(
         "bytes_per_pnode_and_step": sent_bytes,
         "machines_most": recipe.microbatches if placement.data_parallel else None,
         "idle": idle,
+        "unused": unused,
         "store_bytes": {
             "base": 0 if model.stored else model.weights_bytes,
             "dataset": 0 if manifest is None or data.stored else sum(manifest.shard_sizes().values()),
@@ -79,6 +84,7 @@ def session_forecast(
                 "trusted": one.trusted,
                 "threads": threads[one.peer],
                 "threads_offered": one.threads,
+                "gpu": one.peer in gpus,
                 "microbatches": microbatches.get(one.peer, 0),
                 "memory_bytes": needs[one.peer],
                 "free_bytes": one.memory_bytes,
@@ -119,6 +125,9 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         "machines": found["machines_most"]
         and f"the batch can occupy {count} core{'s' * (count > 1)}, so at most {count} machine{'s' * (count > 1)}: a microbatch has one thread",
         "idle": found["idle"],
+        "unused": "; ".join(
+            f"{names.of(PeerId(peer[:16]))}: {why}" for peer, why in [*found["unused"].items()][:UNUSED_SHOWN]
+        ),
         **more,
         "caution": not all(one["trusted"] for one in pnodes)
         and "a step in which untrusted PNodes are audited takes about twice as long, and new ones always are",
@@ -131,7 +140,8 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
             (
                 names.of(PeerId(one["pnode"][:16])),
                 f"{one['threads']}"
-                + f" of {one['threads_offered']}, for lack of memory" * (one["threads"] < one["threads_offered"]),
+                + f" of {one['threads_offered']}, for lack of memory" * (one["threads"] < one["threads_offered"])
+                + " and its GPU" * one["gpu"],
                 one["microbatches"],
                 size(one["memory_bytes"]),
                 size(one["free_bytes"]),

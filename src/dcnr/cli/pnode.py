@@ -16,6 +16,8 @@ from dcnr.cli.options import (
     ORCHESTRATOR,
     RELAY,
     CacheLimitOption,
+    DeviceOption,
+    GpuMemoryOption,
     GroupOption,
     InsecureOption,
     LeadOption,
@@ -24,6 +26,7 @@ from dcnr.cli.options import (
 )
 from dcnr.cli.parsing import (
     parse_cache_limit,
+    parse_gpu,
     parse_group,
     parse_hosts,
     parse_listen,
@@ -35,7 +38,7 @@ from dcnr.cli.parsing import (
 )
 from dcnr.cli.show.output import command, say
 from dcnr.config import LIMITS
-from dcnr.errors import NotInThisVersion, UsageError
+from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
 from dcnr.pnode.audit.misbehavior_names import TEXTS
 
@@ -43,7 +46,7 @@ from dcnr.pnode.audit.misbehavior_names import TEXTS
 @headings(
     {
         "Connections": "bootstrap listen insecure relay http_proxy",
-        "Resources": "memory threads cache_limit upload_limit low_priority portable",
+        "Resources": "memory threads device gpu_memory cache_limit upload_limit low_priority portable",
         "This machine": "name home store data_from",
         "Group of machines": "lead group",
     }
@@ -69,7 +72,8 @@ def pnode(
     memory: MemoryOption = None,
     threads: Annotated[int, typer.Option(min=1, max=LIMITS.threads, help="Threads that compute.")] = 1,
     portable: PortableOption = False,
-    device: Annotated[str, typer.Option(hidden=True, help="auto or cpu, which are the same in this version.")] = "auto",
+    device: DeviceOption = None,
+    gpu_memory: GpuMemoryOption = None,
     home: Annotated[
         Path | None,
         typer.Option(help="Folder for the identity, log and data of this process. Default: ~/.local/state/dcnr/pnode."),
@@ -121,11 +125,7 @@ def pnode(
     for kind in misbehave or ():
         if kind not in TEXTS:
             raise UsageError(f"--misbehave {kind}: expected one of {', '.join(TEXTS)}")
-    if device not in ("auto", "cpu"):
-        if device == "mps" or re.fullmatch(r"cuda(:\d+)?", device):
-            raise NotInThisVersion(f"--device {device} is not supported in this version")
-        raise UsageError(f"--device {device}: expected auto, cpu, cuda:N or mps")
-    given = parse_memory(memory)
+    given, gpu = parse_memory(memory), parse_gpu(device, gpu_memory)
     if group:
         from dcnr.roles.group import run_member
 
@@ -168,6 +168,7 @@ def pnode(
         memory_bytes=given,
         threads=threads,
         portable=portable,
+        **gpu,
         home=home or state_folder() / "pnode",
         insecure=insecure,
         low_priority=low_priority,

@@ -105,7 +105,8 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 def print_release(info: ReleaseInfo, lengths: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.session.release import TOKENIZER_CONFIG
+    from dcnr.session.recipe import NOT_REPEATABLE
+    from dcnr.session.release import TOKENIZER_CONFIG, is_mixed
 
     release = info.release
     defaults = dict(release.generation)
@@ -119,6 +120,7 @@ def print_release(info: ReleaseInfo, lengths: dict[str, str] | None = None) -> N
         "license": release.licence or "not known",
         "from": came_from(info),
         "data": release.origin.get("data", ""),
+        "exactness": NOT_REPEATABLE * is_mixed(release.origin),
         "added": moment(info.added_unix_s),
         "standing": _standing(info),
         **(lengths or {}),

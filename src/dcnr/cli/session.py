@@ -94,6 +94,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     from dcnr.membership.names import Names
     from dcnr.session.events import Evaluated, parse
     from dcnr.session.log import Entry, trained
+    from dcnr.session.recipe import NOT_REPEATABLE
     from dcnr.session.record import Record
     from dcnr.session.release import shown_source
 
@@ -132,6 +133,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     }
     facts |= {"reason": names.in_text(info.reason), "created": moment(info.created_unix_s), "checkpoints": commits}
     facts["log entries"] = len(files.entries)
+    facts["exactness"] = NOT_REPEATABLE * Record.from_bytes(files.record).recipe.mixed
     if info.validation:
         facts["validation"] = (describe(parse(Evaluated.kind, info.validation)) or "").removeprefix("validation ")
     facts |= audits_in_words(audit_facts(info))
@@ -335,7 +337,8 @@ def verify(
     """Recompute steps in one process, and compare every bit.
 
     Only checkpoints have hashes of states, so the range is widened to checkpoints: it starts at the newest stored one at
-    or before S, or at the initial weights. The newest two checkpoints are stored.
+    or before S, or at the initial weights. The newest two checkpoints are stored. Of a session with --exact mixed, the
+    distances of losses and weights are reported instead.
     """
     from dcnr.cli.processes.recomputing import collect, recompute
 
@@ -344,7 +347,7 @@ def verify(
         recorded = collect(net, net.session(session), first, last)
 
         def on_step(step: int, equal: bool) -> None:
-            if not json and (not equal or step % 10 == 0):
+            if not json and not recorded.mixed and (not equal or step % 10 == 0):
                 say(f"step {step}: loss {'equal' if equal else 'DIFFERENT'}")
 
         if not json:
@@ -354,12 +357,14 @@ def verify(
         verdict = recompute(net.address, recorded, on_step)
     if json:
         print_json(verdict.to_json())
+    elif recorded.mixed:
+        say("\n".join(verdict.distances()))
     else:
         say("\n".join(verdict.hashes()))
         for difference in verdict.differences:
             warn(f"  {difference}")
         say("equal" if verdict.equal else "different")
-    if not verdict.equal:
+    if not verdict.equal and not recorded.mixed:
         raise typer.Exit(EXIT_FAILURE)
 
 

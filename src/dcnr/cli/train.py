@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.explain import idle_remark
 from dcnr.cli.flags import TRAINING, headings, training_flags
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import (
@@ -26,6 +25,7 @@ from dcnr.cli.options import (
     YesOption,
 )
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, parse_names, read_model
+from dcnr.cli.remarks import idle_remark, mixed_remark
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
@@ -33,11 +33,11 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, lora_in
 from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.session.recipe import SCHEDULES, Schedule
+from dcnr.session.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
 
-BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
+BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""
-NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", "best", "portable")}
+NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", *EXACT)}
 """All known values of ``--mode`` and ``--exact``, reserved ones included, to tell "not supported yet" from a typo."""
 NO_LENGTH = "give --steps N or --epochs N"
 
@@ -47,7 +47,9 @@ def refuse_unbuilt(option: str, value: object) -> None:
     if value is None or str(value) in BUILT[option]:
         return
     if option in NAMED and str(value) not in NAMED[option]:
-        raise UsageError(f"{option} must be {' or '.join(BUILT[option])}, found {str(value)!r}")
+        *others, last = BUILT[option]
+        expected = f"{', '.join(others)} or {last}" if others else last
+        raise UsageError(f"{option} must be {expected}, found {str(value)!r}")
     raise NotInThisVersion(f"{option} {value} is not supported in this version")
 
 
@@ -225,8 +227,10 @@ def train(
                 told=warn,
                 on_progress=progress,
             )
-        if idle := idle_remark(net, run.info()):
-            warn(idle)
+        info = run.info()
+        mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
+        for remark in filter(None, (idle_remark(net, info), mixed)):
+            warn(remark)
         if json:
             print_json({"session": run.id})
         else:

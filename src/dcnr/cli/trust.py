@@ -15,13 +15,14 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, print_table, say, warn
-from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
+from dcnr.errors import ComputeError, CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.protocol.messages import CertificateInfo, NodeInfo
     from dcnr.trust.evidence import AnyEvidence, VerifiedEvidence
     from dcnr.trust.responses import WrongResponse
+    from dcnr.trust.sums import WrongSum
 
 app = typer.Typer(help="Certify trusted PNodes, and check evidence of wrong results.", no_args_is_help=True)
 
@@ -314,14 +315,38 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
     if not complete:
         return _not_compared("it contains only what was signed, not the data from which the step can be computed again")
     threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
-    (report,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, evidence.portable)
+
+    def recomputed(portable: bool) -> Any:
+        (report,) = run_child("dcnr.cli.processes.evidence_child", [path, threads, int(portable)], threads, portable)
+        return report
+
+    try:
+        report = recomputed(evidence.portable)
+    except ComputeError:
+        if not (evidence.portable and isinstance(evidence, WrongSum)):
+            raise
+        report = recomputed(False)  # This machine may lack the portable kernels.
     numeric_class = evidence.account.numeric_class
+    if isinstance(evidence, WrongSum) and "distance" in report:
+        return _judge_distance(evidence, report["distance"], report["may_be_rounding"])
     if report["numeric_class"] != numeric_class:
         return _not_compared(
             f"this machine has numeric class {report['numeric_class'][:8]}, and the step was computed by class "
             f"{numeric_class[:8]}: check it on a machine with the same processor and torch (`dcnr doctor` shows both)"
         )
     return {"result": WRONG if report["differences"] else NOT_WRONG, "differences": report["differences"]}
+
+
+def _judge_distance(evidence: WrongSum, distance: float, may_be_rounding: bool) -> dict[str, Any]:
+    """Returns the verdict on a sum of a mixed session, from its ``distance`` to this machine's as a multiple of the tolerance."""
+    claimed, apart = evidence.account, f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
+    if not may_be_rounding:
+        return {"result": WRONG, "differences": [apart], "distance": distance}
+    if evidence.claimed and not any(other.shares_bits(claimed) for other in evidence.others):
+        return {"result": NOT_WRONG, "differences": [], "distance": distance}
+    return _not_compared(
+        f"rounding may explain what this machine can compare, and the bits need a machine of numeric class {claimed.numeric_class[:8]}"
+    ) | {"distance": distance}
 
 
 def _not_compared(reason: str) -> dict[str, Any]:
@@ -385,6 +410,8 @@ def _result_lines(opened: VerifiedEvidence, result: dict[str, Any]) -> list[str]
             verdict = f"PROVEN WRONG: it has stored other values than it had computed: {differences}"
         case "wrong":
             verdict = f"PROVEN WRONG: from the same data, this machine computes other values than the PNode has signed: {differences}"
+        case "not wrong" if "distance" in result:
+            verdict = f"NOT WRONG: this machine's result differs by {result['distance']:.3g} times the tolerance, as rounding may."
         case "not wrong":
             verdict = "NOT WRONG: from the same data, this machine computes exactly what the PNode has signed."
         case _:

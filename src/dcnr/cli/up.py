@@ -18,13 +18,23 @@ from dcnr.cli.gateway import KEYS, AllowOriginOption, is_local, offers, open_key
 from dcnr.cli.options import (
     ORCHESTRATOR,
     CacheLimitOption,
+    DeviceOption,
+    GpuMemoryOption,
     MirrorOption,
     PortableOption,
     StoreOption,
     TablesFromOption,
     UpnpOption,
 )
-from dcnr.cli.parsing import PORT_MOST, parse_cache_limit, parse_hosts, parse_listen, parse_memory, parse_ports
+from dcnr.cli.parsing import (
+    PORT_MOST,
+    parse_cache_limit,
+    parse_gpu,
+    parse_hosts,
+    parse_listen,
+    parse_memory,
+    parse_ports,
+)
 from dcnr.cli.show.output import command, say, warn
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
@@ -68,7 +78,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 @command
 @headings(
     {
-        "PNodes": "pnodes threads memory cache_limit name portable",
+        "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",
         "OpenAI-compatible API and dashboard": "http allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
@@ -92,6 +102,8 @@ def up(
         ),
     ] = "",
     portable: PortableOption = False,
+    device: DeviceOption = None,
+    gpu_memory: GpuMemoryOption = None,
     home: Annotated[
         Path | None, typer.Option(help="Folder for the data of all processes. Default: ~/.local/state/dcnr/up.")
     ] = None,
@@ -175,6 +187,7 @@ def up(
         pnodes,
         threads,
         portable=portable,
+        **parse_gpu(device, gpu_memory),
         orchestrators=orchestrators,
         store=store,
         mirror=mirror,
@@ -212,14 +225,20 @@ def up(
             threading.Event().wait(WATCH_S)
             for child in net.orchestrators:
                 _report_store(child)
+            for child in net.pnodes:
+                _report_gpu(child)
             restarter.poll(time.monotonic())
 
 
 def _report_start(child: Child) -> None:
+    from dcnr.roles.gpu import GpuReport
+
     # On standard error, so that the first line of the output is the network's address.
     if child.ready:
         warn(f"{child.title} is ready at {child.address}" + f", folder {child.name}" * (child.title != child.name))
-        _report_store(child)
+        (_report_store if child.pnode_name is None else _report_gpu)(child)
+        if (gpu := GpuReport.load(child.home)) is not None and not gpu.failure:
+            warn(f"{child.title}: {gpu.name} has passed its self-test, and computes in sessions with --exact mixed")
     else:
         warn(f"starting {child.title} (process {child.pid})")
 
@@ -229,6 +248,13 @@ def _report_store(child: Child) -> None:
     for line in child.new_log_lines():
         if report := line.partition(" store: ")[2]:
             warn(report)
+
+
+def _report_gpu(child: Child) -> None:
+    """Prints a PNode's new log messages about failures of its GPU."""
+    for line in child.new_log_lines():
+        if report := line.partition("GPU: ")[2]:
+            warn(f"{child.title}: {report}")
 
 
 def _end(number: int, frame: object) -> None:

@@ -16,6 +16,7 @@ class LocalClient:
 
     ``home``: the folder for all data; ``None`` = a temporary folder, which is removed at the end. ``portable``: the PNodes compute like
     ``dcnr pnode --portable``. ``memory_bytes``: for the model on each PNode; ``None`` = together, they offer what is available.
+    ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as with ``dcnr pnode --device`` and ``--gpu-memory``.
     ``progress``: show what is started in a notebook, or on standard error if that is a terminal.
     """
 
@@ -29,6 +30,8 @@ class LocalClient:
         portable: bool = False,
         memory_bytes: int | None = None,
         progress: bool = True,
+        device: str = "auto",
+        gpu_memory_bytes: int = 0,
     ) -> None:
         self._toolkit = toolkit
         self._temporary = tempfile.TemporaryDirectory(prefix="dcnr-") if home is None else None
@@ -38,7 +41,14 @@ class LocalClient:
         self._starting: list[str] = []
         self._update: Update = lambda done, total, text: None
         self._network = LocalNetwork(
-            self._home, pnodes, threads, portable=portable, memory_bytes=memory_bytes, on_start=self._tell
+            self._home,
+            pnodes,
+            threads,
+            portable=portable,
+            memory_bytes=memory_bytes,
+            on_start=self._tell,
+            device=device,
+            gpu_memory_bytes=gpu_memory_bytes,
         )
         self._client: Client | None = None
 

@@ -13,7 +13,7 @@ from dcnr.client.defaults import DataSize
 from dcnr.errors import UsageError
 from dcnr.model.lora import LoRA
 from dcnr.session.options import DATA, LENGTH, MODEL, derived, option, options_of
-from dcnr.session.recipe import Optimizer, Recipe, RecipeOptions, Schedule
+from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, RecipeOptions, Schedule
 
 if TYPE_CHECKING:
     from dcnr.client.ports import DataSource, Model, Progress
@@ -45,7 +45,7 @@ class TrainOptions(RecipeOptions):
     name: str = option("", "", "A name for the session, usable as its id.")
     batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
     microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
-    gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 with LoRA, else 0")  # type: ignore[assignment]
+    gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 with LoRA or --exact mixed, else 0")  # type: ignore[assignment]
     eval_every: int | None = derived(_INHERITED["eval_every"], "0; with LoRA up to five times")  # type: ignore[assignment]
     eval_batches: int | None = derived(_INHERITED["eval_batches"], "4; with LoRA 64 examples")  # type: ignore[assignment]
     tokenizer: str | None = option(
@@ -84,6 +84,8 @@ class TrainOptions(RecipeOptions):
         chosen = {one.name: value for one in fields(RecipeOptions) if (value := getattr(self, one.name)) is not None}
         batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora)
         chosen.update(batch_size=batch, microbatches=microbatches)
+        if self.exact == MIXED:
+            chosen.setdefault("gradient_bits", MIXED_GRADIENT_BITS)
         if lora and self.weight_gradients == "step":
             chosen.setdefault("gradient_bits", 8)
         recipe = Recipe(

@@ -59,7 +59,7 @@ def canonical(tensor: Tensor) -> Tensor:
     # In a contiguous tensor only axes of length 1 can have other strides, and most tensors have no such axis.
     if plain and (1 not in tensor.shape or tensor.stride() == contiguous_strides(tensor.shape)):
         return tensor
-    return torch.empty(tensor.shape, dtype=tensor.dtype).copy_(tensor)
+    return tensor.new_empty(tensor.shape).copy_(tensor)
 
 
 def sum_of_squares(tensors: Iterable[Tensor]) -> float:
@@ -67,7 +67,7 @@ def sum_of_squares(tensors: Iterable[Tensor]) -> float:
     total = 0.0
     wide = torch.empty(_SUM_CHUNK, dtype=torch.float64)
     for tensor in tensors:
-        flat = canonical(tensor.detach()).view(-1)
+        flat = canonical(tensor.detach().cpu()).view(-1)
         for first in range(0, flat.numel(), _SUM_CHUNK):
             part = flat[first : first + _SUM_CHUNK]
             terms = wide[: part.numel()].copy_(part)

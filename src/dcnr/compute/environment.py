@@ -13,9 +13,10 @@ import sys
 from functools import cache
 from typing import Final
 
+from dcnr.config import TORCH_CPU_INDEX
 from dcnr.errors import Unavailable, UsageError
 
-INSTALL_TORCH: Final = "pip install 'torch>=2.13' --index-url https://download.pytorch.org/whl/cpu"
+INSTALL_TORCH: Final = f"pip install 'torch>=2.13' --index-url {TORCH_CPU_INDEX}"
 """Command, for error messages, that installs torch's CPU build. Without the index, pip installs the far larger CUDA build on Linux."""
 
 _PORTABLE: Final = {
@@ -25,8 +26,9 @@ _PORTABLE: Final = {
     "MKL_CBWR": "AVX2,STRICT",
     # Haswell was the first CPU with AVX2. OpenBLAS takes the same code for AMD's Zen.
     "OPENBLAS_CORETYPE": "Haswell",
-    "NPY_DISABLE_CPU_FEATURES": "X86_V4 AVX512_ICL AVX512_SPR",
 }
+FIRST_PORTABLE: Final = "portable-1"
+"""Name of revision 1 of the portable kernels, in which sessions of version 0.2 continue."""
 _X86_64: Final = ("x86_64", "AMD64")
 _M_TRIM_THRESHOLD = -1
 _M_TOP_PAD = -2
@@ -39,7 +41,19 @@ def variables(threads: int, portable: bool = False) -> dict[str, str]:
     """Returns the environment variables that a computing process needs before it imports numpy or torch."""
     count = str(threads)
     common = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
-    return common | _PORTABLE | {"OPENBLAS_NUM_THREADS": count} if portable else common
+    if not portable:
+        return common
+    return common | _PORTABLE | {"OPENBLAS_NUM_THREADS": count, "NPY_DISABLE_CPU_FEATURES": _numpy_avx512()}
+
+
+@cache
+def _numpy_avx512() -> str:
+    """Returns the names of numpy's AVX-512 code paths, which changed in numpy 2.4. It does not import numpy."""
+    from importlib.metadata import version
+
+    if tuple(map(int, version("numpy").split(".")[:2])) >= (2, 4):
+        return "X86_V4 AVX512_ICL AVX512_SPR"
+    return "AVX512F AVX512CD AVX512_KNL AVX512_KNM AVX512_SKX AVX512_CLX AVX512_CNL AVX512_ICL AVX512_SPR"
 
 
 def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> None:
@@ -86,6 +100,29 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
     keep_freed_memory()
 
 
+def is_x86() -> bool:
+    """Whether this machine is x86-64, as the portable kernels require besides AVX2."""
+    return platform.machine() in _X86_64
+
+
+def downgrade_portable() -> None:
+    """Switches this process, which is prepared for the portable kernels, to :data:`FIRST_PORTABLE`."""
+    from dcnr.compute.portable import downgrade
+
+    downgrade()
+    measure_kernels.cache_clear()
+
+
+def adopt_class(numeric_class: str, threads: int, portable: bool) -> str:
+    """Prepares this process to recompute results of ``numeric_class``, with the revision of the portable kernels that has it. Returns the
+    class of this process, which is another one if it cannot."""
+    own = measure_kernels(threads, portable)[0]
+    if own == numeric_class or not portable:
+        return own
+    downgrade_portable()
+    return numeric_class if measure_kernels(threads, portable)[0] == numeric_class else own
+
+
 @cache
 def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...], float]:
     """Loads torch, and returns the numeric class, the facts that it hashes, and the speed in GFLOP/s."""
@@ -100,7 +137,7 @@ def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...],
 
 def _expect_portable(required: dict[str, str]) -> None:
     """Raises :class:`UsageError` if the CPU is not x86-64, or if numpy or torch was imported without the portable settings."""
-    if platform.machine() not in _X86_64:
+    if not is_x86():
         raise UsageError(f"portable kernels are for x86 CPUs with AVX2, found {platform.machine()}")
     loaded = [name for name in ("numpy", "torch") if name in sys.modules]
     if loaded and any(os.environ.get(name) != value for name, value in required.items()):

@@ -39,7 +39,7 @@ class TorchLibrary:
         self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
     ) -> Tensor:
         cos, sin = angles(tensor.shape[1], tensor.shape[3], theta, scaling, rope_type, original_len, tensor.dtype)
-        turned: Tensor = _Rotate.apply(tensor, cos, sin)  # type: ignore[no-untyped-call]
+        turned: Tensor = _Rotate.apply(tensor, cos.to(tensor.device), sin.to(tensor.device))  # type: ignore[no-untyped-call]
         return turned
 
     def dropout_mask(self, call: Call, tensor: Tensor, rate: float) -> Tensor:
@@ -51,7 +51,7 @@ class TorchLibrary:
             shape=tuple(tensor.shape),
             rate=rate,
             dtype=tensor.dtype,
-        )
+        ).to(tensor.device)
 
     def fixed_pattern(self, seed: int, length: int, rate: float) -> Tensor:
         return fixed_pattern(seed=seed, length=length, rate=rate)
@@ -162,7 +162,7 @@ class _Rotate(torch.autograd.Function):
 
 
 def _rotated(tensor: Tensor, cos: Tensor, sin: Tensor, direction: float) -> Tensor:
-    turned = torch.empty(tensor.shape, dtype=tensor.dtype)
+    turned = tensor.new_empty(tensor.shape)
     half = tensor.shape[-1] // 2
     first, second = tensor[..., :half], tensor[..., half:]
     torch.mul(first, cos, out=turned[..., :half]).addcmul_(second, sin, value=-direction)
@@ -197,8 +197,8 @@ class _HeadCrossEntropy(torch.autograd.Function):
         counts = target != ignored
         # An ignored target may not be a valid class. Replace it by the first class; its loss does not count.
         classes = torch.where(counts, target, 0).unsqueeze(1)
-        sums = torch.empty(x.shape[0], dtype=x.dtype)
-        total = torch.zeros((), dtype=x.dtype)
+        sums = x.new_empty(x.shape[0])
+        total = x.new_zeros(())
         needs_x, needs_weight, *_ = ctx.needs_input_grad
         ctx.gradients = None
         if gradient is not None and (needs_x or needs_weight):
@@ -256,7 +256,7 @@ class _HeadGradients:
         self.weight = torch.zeros_like(weight) if needs_weight else None
         self._given = x, weight, classes, smoothing, z
         self._factors = (gradient * counts).unsqueeze(1)
-        self._picked = torch.full((chunk, 1), smoothing - 1.0, dtype=x.dtype)
+        self._picked = x.new_full((chunk, 1), smoothing - 1.0)
 
     def add(self, rows: slice, logits: Tensor, lse: Tensor) -> None:
         """Adds the gradients of the positions ``rows``. Overwrites their ``logits``; ``lse`` is their log-sum-exp."""

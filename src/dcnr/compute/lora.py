@@ -30,8 +30,20 @@ class AdaptedFunctional:
             return functional.linear(x, weight, bias)
         rows = [slice(part.first, part.first + part.rows) for part in parts]
         matrices = [self._adapter[name] for part in parts for name in (part.a, part.b)]
+        if matrices[0].dim() == 3:
+            return _per_microbatch(functional.linear(x, weight, bias), x, self._scale, rows, matrices)
         made: Tensor = _AdaptedLinear.apply(x, weight, bias, self._scale, rows, *matrices)  # type: ignore[no-untyped-call]
         return made
+
+
+def _per_microbatch(result: Tensor, x: Tensor, scale: float, rows: list[slice], matrices: list[Tensor]) -> Tensor:
+    """Adds the adapters to a layer's ``result`` for several concatenated microbatches. The first axis of ``matrices`` has a copy for each,
+    so that each gets a gradient of its own."""
+    batched = x.reshape(len(matrices[0]), -1, x.shape[-1])
+    for part, a, b in zip(rows, matrices[::2], matrices[1::2], strict=True):
+        added = torch.bmm(torch.bmm(batched, a.mT) * scale, b).view(*x.shape[:-1], -1)
+        result = result + functional.pad(added, (part.start, result.shape[-1] - part.stop))
+    return result
 
 
 class _AdaptedLinear(torch.autograd.Function):

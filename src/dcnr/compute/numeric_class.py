@@ -1,4 +1,4 @@
-"""Measures the numeric class, which says which machines compute the same bits, by running kernels as well as by version numbers."""
+"""Measures the numeric class, which says which machines compute the same bits, by running test kernels on fixed inputs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import hashlib
 import platform
 import time
 from collections.abc import Iterator
+from importlib.metadata import entry_points
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -16,8 +18,10 @@ from torch.nn import functional
 from dcnr.compute import optimizers
 from dcnr.compute import portable as portable_kernels
 from dcnr.compute.backend import view
+from dcnr.compute.library_probes import library_results
 from dcnr.compute.philox import normal
 from dcnr.ids import VNodeId
+from dcnr.model.io import node_packages
 
 _ROWS, _LENGTH, _DIM, _HEADS, _CLASSES = 2, 128, 256, 4, 512
 """Sizes of the probe model: large enough for the same blocked and vectorized code as in training, and small enough for a second."""
@@ -29,8 +33,8 @@ _GFLOPS_ROUNDS = 32
 def measure(threads: int, portable: bool = False) -> tuple[str, tuple[str, ...], float]:
     """Returns the numeric class (a sha256), the facts that it hashes (``name=value``), and the float32 GFLOP/s, which it does not hash.
 
-    Takes about a second. Call :func:`~dcnr.compute.environment.prepare` first, with the same arguments. With ``portable``, the CPU's vendor
-    and instruction sets are not part of the class, only the results of the kernels.
+    Takes about a second. Call :func:`~dcnr.compute.environment.prepare` first, with the same arguments. With ``portable``, neither the CPU
+    nor the versions of libraries are part of the class, only the results of the kernels, unless a package of node types is installed.
     """
     assert torch.get_num_threads() == threads, "prepare() was called with another number of threads"
     facts = _portable_facts(threads) if portable else _facts(threads)
@@ -40,9 +44,7 @@ def measure(threads: int, portable: bool = False) -> tuple[str, tuple[str, ...],
 def _facts(threads: int) -> tuple[str, ...]:
     """Returns the facts that define a native numeric class. Existing sessions are verified against their hash, so they must never change."""
     return (
-        f"torch={torch.__version__}",
-        f"numpy={np.__version__}",
-        f"libc={'-'.join(platform.libc_ver())}",
+        *_versions(),
         f"machine={platform.machine()}",
         f"cpu_vendor={cpu_vendor()}",
         f"cpu_capability={torch.backends.cpu.get_cpu_capability()}",
@@ -51,13 +53,22 @@ def _facts(threads: int) -> tuple[str, ...]:
     )
 
 
+def _versions() -> tuple[str, ...]:
+    return f"torch={torch.__version__}", f"numpy={np.__version__}", f"libc={'-'.join(platform.libc_ver())}"
+
+
+def requirements() -> tuple[str, ...]:
+    """Returns the installed versions of torch and numpy as pip requirements."""
+    return f"torch=={torch.__version__.partition('+')[0]}", f"numpy=={np.__version__}"
+
+
 def _portable_facts(threads: int) -> tuple[str, ...]:
+    # The test kernels only cover what the built-in node types call.
+    versioned = portable_kernels.revision() == 1 or bool(entry_points(group=node_packages.GROUP))
     lines = "".join(f"{name} {sha256}\n" for name, sha256 in kernels().items())
     return (
-        f"portable={portable_kernels.REVISION}",
-        f"torch={torch.__version__}",
-        f"numpy={np.__version__}",
-        f"libc={'-'.join(platform.libc_ver())}",
+        f"portable={portable_kernels.revision()}",
+        *(_versions() if versioned else ()),
         f"threads={threads}",
         f"kernels={hashlib.sha256(lines.encode()).hexdigest()}",
     )
@@ -65,7 +76,8 @@ def _portable_facts(threads: int) -> tuple[str, ...]:
 
 def kernels() -> dict[str, str]:
     """Returns the sha256 of each kernel's result on fixed inputs, by name, to find the kernel in which two machines differ."""
-    return {name: hashlib.sha256(_bytes(tensor)).hexdigest() for name, tensor in (*_results(), *_more_results())}
+    results = chain(_results(), _more_results(), library_results() if portable_kernels.revision() > 1 else ())
+    return {name: hashlib.sha256(_bytes(tensor)).hexdigest() for name, tensor in results}
 
 
 def _bytes(tensor: Tensor) -> memoryview:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import platform
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -24,8 +25,12 @@ from torch.nn import functional
 
 from dcnr.errors import UsageError
 
-REVISION: Final = 1
+REVISION: Final = 2
 """Version of these kernels, which is part of the numeric class. Raise it with every change that can change a bit."""
+_VECTOR_BYTES: Final = 64
+"""Bytes that one iteration of torch's AVX2 loops processes. The rest of a tensor goes through scalar code."""
+_SERIAL_MOST, _GRAIN = 1 << 14, 1 << 15
+"""Elements up to which torch computes GELU with one thread, and elements per thread from which it uses all threads."""
 
 _SCORES_MOST = 1 << 19
 """Largest number of attention scores in a block of queries: 2 MiB in float32."""
@@ -44,25 +49,56 @@ _FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
 }
 
 _installed: list[torch.library.Library] = []
-"""Keeps the registration object, because torch removes the kernels when it is deleted."""
+"""The registration of each revision's kernels. Torch removes them when it is deleted."""
+
+
+def is_supported() -> bool:
+    """Whether this machine can run the portable kernels: an x86 CPU with AVX2, and numpy with OpenBLAS."""
+    return (
+        platform.machine() in ("x86_64", "AMD64") and torch.cpu._is_avx2_supported() and "openblas" in _blas().lower()
+    )
+
+
+def _blas() -> str:
+    result: Any = np.show_config(mode="dicts")
+    return str(result["Build Dependencies"]["blas"]["name"])
 
 
 def install() -> None:
     """Replace the kernels of this process permanently. Raises :class:`~dcnr.errors.UsageError` if numpy has no OpenBLAS."""
     if _installed:
         return
-    result: Any = np.show_config(mode="dicts")
-    blas = str(result["Build Dependencies"]["blas"]["name"])
-    if "openblas" not in blas.lower():
-        raise UsageError(f"portable kernels need numpy with OpenBLAS, as pip installs it, found {blas}")
+    if "openblas" not in _blas().lower():
+        raise UsageError(f"portable kernels need numpy with OpenBLAS, as pip installs it, found {_blas()}")
     # oneDNN's results for bfloat16 depend on instructions that not every CPU has.
     torch.backends.mkldnn.set_flags(_enabled=False)  # type: ignore[no-untyped-call]
+    _register(_kernels())
+    _register(
+        {
+            "gelu": _vectorized(torch.ops.aten.gelu.out, "out"),
+            "gelu_backward": _vectorized(torch.ops.aten.gelu_backward.grad_input, "grad_input"),
+        }
+    )
+
+
+def revision() -> int:
+    """Returns the revision of the installed kernels; 0 = torch's own."""
+    return len(_installed)
+
+
+def downgrade() -> None:
+    """Returns to revision 1, which sessions that began with it need. Its GELU depends on the version of the C library."""
+    while len(_installed) > 1:
+        _installed.pop()._destroy()  # type: ignore[no-untyped-call]
+
+
+def _register(kernels: dict[str, Callable[..., Any]]) -> None:
     library = torch.library.Library("aten", "IMPL")  # type: ignore[no-untyped-call]
     _installed.append(library)
     with warnings.catch_warnings():
         # Replacing a kernel is intended here.
         warnings.simplefilter("ignore")
-        for name, kernel in _kernels().items():
+        for name, kernel in kernels.items():
             library.impl(name, kernel, "CPU")  # type: ignore[no-untyped-call]
 
 
@@ -185,6 +221,24 @@ def _mapped(function: Callable[..., Any]) -> Callable[..., Tensor]:
 def _mapped_in_place(function: Callable[..., Any]) -> Callable[..., Tensor]:
     def kernel(into: Tensor) -> Tensor:
         return into.copy_(_map(function, into))
+
+    return kernel
+
+
+def _vectorized(operator: Callable[..., Any], out: str) -> Callable[..., Tensor]:
+    """Returns an elementwise ``operator`` of torch that pads its inputs, so that all elements pass through the vector code. The scalar
+    code calls ``erff`` and ``tanhf``, whose results changed in glibc 2.41. ``out`` is the name of the operator's output argument."""
+
+    def kernel(*inputs: Tensor, **options: Any) -> Tensor:
+        shape, count = inputs[0].shape, inputs[0].numel()
+        threads = torch.get_num_threads() if count > _SERIAL_MOST else 1
+        size = max(count, _GRAIN * threads) if threads > 1 else count
+        size += -size % (threads * _VECTOR_BYTES // inputs[0].itemsize)
+        flat = [each.contiguous().view(-1) for each in inputs]
+        padded = [functional.pad(each, (0, size - count)) for each in flat] if size > count else flat
+        result = torch.empty(size, dtype=inputs[0].dtype)
+        operator(*padded, **options, **{out: result})
+        return result.resize_(shape)
 
     return kernel
 

@@ -112,7 +112,7 @@ class QuantizedGradients(Gradients):
     def __init__(self, *, scales: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
         """``count``: the number of gradients in each sum. ``draw`` gives the random words of (parameter, use, microbatch)."""
         super().__init__()
-        self._scales, self._count, self._draw = scales, count, draw
+        self.scales, self._count, self._draw = scales, count, draw
         self.numbers: dict[str, Tensor] = {}
         """Sums of the quantized gradients by parameter, int32 [rows, columns]."""
         self.squares: dict[str, Tensor] = {}
@@ -149,7 +149,7 @@ class QuantizedGradients(Gradients):
         sums, squares = self.numbers[name], self.squares[name]
         # If an exception ends this halfway, the sum is of no use.
         finite, self.finite = self.finite, False
-        for rows, numbers in _quantize(values, self._scales[name], self._draw(name, use, microbatch)):
+        for rows, numbers in _quantize(values, self.scales[name], self._draw(name, use, microbatch)):
             # Integers cannot tell NaN and infinity. A sum is finite only if every term is.
             finite &= math.isfinite(values[rows].sum().item())
             numbers.clamp_(-self._most, self._most)
@@ -181,7 +181,7 @@ class QuantizedGradients(Gradients):
             name, numbers = self.numbers.popitem()
             shape, dtype = self.forms[name]
             self._columns[name] = numbers.shape[1]
-            total[name] = numbers.to(dtype).mul_(self._scales[name].unsqueeze(1)).view(shape)
+            total[name] = numbers.to(dtype).mul_(self.scales[name].unsqueeze(1)).view(shape)
             if not self.finite:
                 total[name].fill_(math.nan)
         return total
@@ -190,7 +190,7 @@ class QuantizedGradients(Gradients):
         """Returns the mean square of each row's gradients, by parameter; nothing if they were not finite. Call :meth:`total` first."""
         return {
             name: squares.numpy()
-            * np.square(self._scales[name].numpy(), dtype=np.float64)
+            * np.square(self.scales[name].numpy(), dtype=np.float64)
             / (self._count * self._columns[name])
             for name, squares in self.squares.items()
             if self.finite

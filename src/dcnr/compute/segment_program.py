@@ -7,7 +7,7 @@ The bits do not depend on how kernel groups are joined into segments: every edge
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import torch
 
@@ -27,7 +27,7 @@ from dcnr.model.adapters import parts
 from dcnr.model.catalogue.lora import AdapterPart
 from dcnr.model.lora import lora_in
 from dcnr.model.network import Network, Segment, VNodeInfo
-from dcnr.model.node_type import Call, Kernel, compute_dtype
+from dcnr.model.node_type import Call, Kernel, Library, compute_dtype
 from dcnr.model.types import CATALOGUE
 
 Parameters = Mapping[VNodeId, Callable[[str, torch.dtype], Tensor]]
@@ -200,11 +200,13 @@ class SegmentProgram:
         apart: bool = False,
         results: Sequence[tuple[VNodeId, int, bool]] = (),
         top_k: int = 0,
+        microbatches: int = 1,
     ) -> SegmentOutputs:
         """Runs the segment's forward pass on one microbatch. Raises :class:`ComputeError` naming the VNode.
 
         ``inputs``: canonical tensors [batch, ...] of ``in_edges``, ``inputs`` and the losses' targets, which are not changed. ``apart``:
-        defer weight gradients (:mod:`~dcnr.compute.weight_gradients`). The rest is as in :class:`dcnr.pnode.tasks.Forward`.
+        defer weight gradients (:mod:`~dcnr.compute.weight_gradients`). ``microbatches``: the inputs have so many, concatenated, and each
+        loss is returned once for each. The rest is as in :class:`dcnr.pnode.tasks.Forward`.
         """
         segment = self._segment
         grad = training and segment.backward
@@ -261,8 +263,6 @@ class SegmentProgram:
                 target, valid, gradient = None, 0, 0.0
                 if call.cost is not None:
                     target, valid = taken[self._first_target + call.cost], valid_targets[call.cost]
-                    if self._trims:
-                        given[0], target = trained_positions(given[0], target)
                     # If backward waited for others, each open microbatch would keep gradients as large as the weights.
                     if grad and not segment.grads_in:
                         gradient = self._weights[call.cost]
@@ -278,14 +278,14 @@ class SegmentProgram:
                     gradient=gradient,
                     ranked=top_k > 0 and call.cost is not None,
                 )
-                try:
-                    outputs = call.kernel(its_library, tuple(_cast(x, call.dtype) for x in given), weights, context)
-                except KERNEL_ERRORS as error:
-                    # The message alone may say little, such as only a missing key.
-                    detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
-                    if call.cost is not None and "out of bounds" in detail:
-                        detail = f"{detail.rstrip('.')}. Classes are integers from 0, and the model must have an output for each"
-                    raise ComputeError(f"VNode {vnode}: {detail}", vnode) from error
+                if target is not None and microbatches > 1:
+                    pieces = zip(*(each.chunk(microbatches) for each in (*given, target)), strict=True)
+                    each_loss = (
+                        self._run(call, its_library, xs, weights, replace(context, target=y))[0] for *xs, y in pieces
+                    )
+                    outputs: tuple[Tensor, ...] = (torch.stack(list(each_loss)),)
+                else:
+                    outputs = self._run(call, its_library, given, weights, context)
                 if call.cost is not None:
                     losses[call.cost] = outputs[0]
                     # Losses without classes, and those of packages that do not know ``ranked``, return no ranks.
@@ -319,11 +319,29 @@ class SegmentProgram:
                 leaving(canonical(requested[vnode, slot][:, -1:] if last else requested[vnode, slot]))
                 for vnode, slot, last in results
             ),
-            losses=tuple(loss.item() for loss in losses),
+            losses=tuple(value for loss in losses for value in loss.detach().cpu().view(-1).tolist()),
             correct=tuple(correct),
             saved=saved,
             squares=tuple(squares),
         )
+
+    def _run(
+        self, call: _NodeCall, library: Library, given: list[Tensor], weights: dict[str, Tensor], context: Call
+    ) -> tuple[Tensor, ...]:
+        """Calls a VNode's kernel. Raises :class:`ComputeError` naming the VNode."""
+        if context.target is not None and self._trims:
+            given[0], target = trained_positions(given[0], context.target)
+            context = replace(context, target=target)
+        try:
+            return call.kernel(library, tuple(_cast(x, call.dtype) for x in given), weights, context)
+        except KERNEL_ERRORS as error:
+            # The message alone may say little, such as only a missing key.
+            detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
+            if call.cost is not None and "out of bounds" in detail:
+                detail = (
+                    f"{detail.rstrip('.')}. Classes are integers from 0, and the model must have an output for each"
+                )
+            raise ComputeError(f"VNode {context.vnode}: {detail}", context.vnode) from error
 
     def backward(
         self, saved: Saved, grads: Sequence[Tensor], *, weights: Mapping[VNodeId, Gradients], microbatch: int

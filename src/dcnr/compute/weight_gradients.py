@@ -189,7 +189,7 @@ class _Embedding(torch.autograd.Function):
 
         def term(total: Tensor | None, dtype: torch.dtype) -> Tensor:
             if total is None:
-                total = torch.zeros(shape, dtype=dtype)
+                total = rows.new_zeros(shape, dtype=dtype)
             return total.index_add_(0, places, rows.to(dtype))
 
         ctx.terms.append(term)

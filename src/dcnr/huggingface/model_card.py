@@ -13,7 +13,8 @@ import yaml
 
 from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
-from dcnr.session.release import Release
+from dcnr.session.recipe import NOT_REPEATABLE
+from dcnr.session.release import Release, is_mixed
 
 _HUB_LICENCE = re.compile(
     r"mit|isc|ncsa|zlib|wtfpl|unlicense|unknown|other|gemma|llama\d(\.\d)?|[al]?gpl(-\d\.\d)?|(apache|afl|artistic|bsl|cc0|ecl|epl|eupl|mpl|osl)-\d\.\d"
@@ -58,6 +59,8 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
     if "step" in origin:
         facts["Steps trained"] = _code(origin["step"])
+    if is_mixed(origin):
+        facts["Exactness"] = NOT_REPEATABLE
 
     front: dict[str, Any] = {"library_name": library, "pipeline_tag": "text-generation", **_licence_fields(licence)}
     # An adapter only fits the exact weights of its base.

@@ -8,7 +8,10 @@ from dataclasses import dataclass, field, replace
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
-ADVICE = "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine"
+ADVICE = (
+    "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "
+    "--device` tests that, and --device cpu turns it off"
+)
 """Advice that is shown to the volunteer whose PNode is quarantined."""
 
 
@@ -34,6 +37,8 @@ class Activity:
     """The most recent restart of a worker process."""
     home_problem: str = ""
     """Why the PNode's home folder cannot be written; '' = it can."""
+    gpu: bool = False
+    """Whether the PNode's GPU computes microbatches."""
     members: Mapping[str, bool] = field(default_factory=dict)
     """For the address of each machine in this PNode's group, whether it holds a partition of a model."""
 
@@ -109,7 +114,11 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
             rest = ", and hands them over before it ends, for at most 20 s. Ctrl-C ends it at once"
         work.insert(0, f"computing {' and '.join(parts)}{rest}")
     if work and activity.linked:
-        return "; ".join(work) + (f", but {_home(activity)}" if activity.home_problem else "")
+        return (
+            "; ".join(work)
+            + ", with its GPU" * activity.gpu
+            + (f", but {_home(activity)}" if activity.home_problem else "")
+        )
     if activity.paused:
         return "paused: `dcnr pause --undo` goes on"
     if not activity.linked:

@@ -137,7 +137,12 @@ class PNodeMachine:
         self._continuation = Continuation(continuation, "" if community is None else community.id, self._out)
         self._authority = Authority(community, self._links.orchestrators)
         self._processes = ModelProcessManager(
-            capabilities.threads, MachineGroup(capabilities), ids, self._out, self._restarted
+            capabilities.threads,
+            MachineGroup(capabilities),
+            ids,
+            self._out,
+            self._restarted,
+            capabilities.portable_class,
         )
         signing = None if presence is None else partial(sign, presence.signer)
         self._hosts = Hosts(
@@ -287,6 +292,7 @@ class PNodeMachine:
         process = self._processes.current
         shares = () if process is None or process.cut is None else process.cut.shares
         return Activity(
+            gpu=self._processes.current is not None and self._processes.current.gpu_lanes > 0,
             orchestrators=self._links.linked_addresses(),
             away=self._links.away,
             paused=self._handover.paused,

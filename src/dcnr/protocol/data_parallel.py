@@ -39,6 +39,8 @@ class Contribute(Message):
     """Name under which the model was imported; '' = it was not imported."""
     frozen: tuple[StateRef, ...] = ()
     """The release's objects of the model's frozen VNodes. The PNode answers when it has them."""
+    numeric_class: str = ""
+    """The numeric class in which the PNode computes; '' = its ``contributing_class``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +87,10 @@ class Work(Message):
     """Number of valid targets of the whole step, per cost."""
     rows_token: str
     """Access token for the dataset's examples."""
+    gpu: bool = False
+    """Whether the microbatches may be computed on the PNode's GPU: only in a mixed session, and never for an audit."""
+    gpu_failure: str = ""
+    """Why the owner has stopped using the PNode's GPU, which the PNode then ends; '' = it has not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,6 +106,8 @@ class Computed(Message):
     """Whether the gradients are finite. If not, nothing was added."""
     seconds: float
     """Measured duration of the microbatch."""
+    gpu: bool = False
+    """Whether the GPU has computed the microbatch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +155,10 @@ class Contribution(Message):
     """Why the PNode does not contribute; '' = it does."""
     missing_bytes: int = 0
     """Memory that the PNode lacks in order to contribute."""
+    gpu_lanes: int = 0
+    """Number of microbatches in flight that keep the PNode's GPU busy; 0 = no GPU has passed the session's self-test."""
+    gpu_failure: str = ""
+    """Why the CPU has taken over from the GPU; '' = it has not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

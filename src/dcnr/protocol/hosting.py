@@ -68,6 +68,8 @@ class Tickets(Message):
     """Access token for an updater's snapshot store, in which it receives gradient shards and publishes weights."""
     model_name: str = ""
     """Name under which the model was imported; '' = it was not imported."""
+    numeric_class: str = ""
+    """The numeric class in which an updater computes; '' = its ``contributing_class``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

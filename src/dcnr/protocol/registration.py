@@ -23,6 +23,7 @@ class Capabilities(Message):
     threads: int
     workers: int = 1
     accelerator: str = ""
+    """Name of the GPU that has passed its self-test; '' = there is none."""
     catalogue: str = ""
     """Digest of the PNode's node types as the first release computes it: orchestrators of that release compare it."""
     hostname: str = ""
@@ -42,6 +43,15 @@ class Capabilities(Message):
     """Memory of each group machine that this PNode leads, usable only in data-parallel training. A change makes it register again."""
     member_threads: int = 0
     """Total compute threads of the group machines."""
+    portable_class: str = ""
+    """Numeric class of the portable kernels, which the PNode also offers for data-parallel training; '' = it does not."""
+    portable_gflops: float = 0.0
+    """Speed of all threads with the portable kernels, at most ``gflops``."""
+    libraries: tuple[str, ...] = ()
+    """Versions of torch and numpy as pip requirements, such as ``numpy==2.4.6``."""
+    accelerator_gflops: float = 0.0
+    accelerator_bytes: int = 0
+    """GPU memory that the PNode may use."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -63,6 +63,19 @@ class Addition(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison(Message):
+    """An order to an auditor: measure the distance between a contributor's gradient sum, whose shards it has fetched, and its own."""
+
+    number: int
+    step: int
+    claimed: tuple[Summand, ...]
+    """All shards of the audited sum, in order."""
+    own: tuple[Slice, ...]
+    loss: float
+    """Mean loss of the sum's examples as the auditor has computed it, on which the tolerance depends."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Exchange(Message):
     """All pending orders for a PNode to send, fetch or add shards. It replaces the previous message, so unlisted orders are canceled."""
 
@@ -75,6 +88,7 @@ class Exchange(Message):
     add: tuple[Addition, ...] = ()
     unused: tuple[Sha256, ...] = ()
     """Shards that others have sent to this PNode, and that it can delete. Each is listed only once."""
+    compare: tuple[Comparison, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +102,8 @@ class Outcome(Message):
     """The reduced shard, for an :class:`Addition`."""
     unusable: tuple[int, ...] = ()
     """Index of the summand that made an :class:`Addition` fail."""
+    distance: float = 0.0
+    """Result of a :class:`Comparison`, as a multiple of the tolerance."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

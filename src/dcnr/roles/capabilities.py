@@ -44,6 +44,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     """Measures what this machine offers. Raises :class:`Unavailable` if there is no memory for VNodes."""
     numeric_class, class_facts, gflops = measure_kernels(threads, portable)
     logger.info("numeric class %s, %.1f GFLOP/s", numeric_class, gflops)
+    from dcnr.compute.numeric_class import requirements
     from dcnr.model.compatibility import catalogue_digest, offered
     from dcnr.session.recipe import FEATURES, PORTABLE
     from dcnr.system.memory import available_bytes
@@ -67,4 +68,5 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
         node_types=offered(),
         features=tuple(name for name in FEATURES if portable or name != PORTABLE),
         contributing_class=numeric_class if threads == 1 else "",
+        libraries=requirements(),
     )

@@ -346,8 +346,14 @@ def local(
     portable: bool = False,
     memory_bytes: int | None = None,
     progress: bool = True,
+    device: str = "auto",
+    gpu_memory_bytes: int = 0,
 ) -> LocalClient:
     """``dcnr.local``: a network in child processes; leaving the ``with`` block ends it. See :class:`LocalClient`."""
+    from dcnr.roles.gpu import check_device
+
+    if type(gpu_memory_bytes) is not int or gpu_memory_bytes < 0:
+        raise UsageError(f"gpu_memory_bytes must be an integer of at least 0, found {gpu_memory_bytes!r}")
     return LocalClient(
         TOOLKIT,
         pnodes=pnodes,
@@ -356,6 +362,8 @@ def local(
         portable=portable,
         memory_bytes=memory_bytes,
         progress=progress,
+        device=check_device(device),
+        gpu_memory_bytes=gpu_memory_bytes,
     )
 
 

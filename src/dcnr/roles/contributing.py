@@ -1,6 +1,6 @@
 """The worker process that computes the microbatches and updates of one data-parallel session (:mod:`dcnr.pnode.data_parallel.tasks`).
 
-``python -m dcnr.roles.contributing THREADS KERNELS HOME``, with ``best`` or ``portable`` kernels. It is a separate process so that each
+``python -m dcnr.roles.contributing THREADS KERNELS HOME [DEVICE GPU_BYTES]``, with ``best``, ``portable`` or ``portable-1`` kernels. It is a separate process so that each
 microbatch has one thread, whatever the PNode's count: all contributors must compute the same bits. It ends when its stdin is closed.
 """
 
@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, BinaryIO
@@ -63,17 +64,18 @@ class _TaskRunner:
         while not self._run_next(self._others):
             pass
 
-    def keep_alive(self, waiting: set[int]) -> None:
-        """Sends keepalives to the PNode's watchdog while threads wait for group machines, which have their own watchdogs. Never returns."""
+    def keep_alive(self, waits: Callable[[], bool]) -> None:
+        """Sends keepalives to the PNode's watchdog while threads wait for group machines or the GPU, which are watched. Never returns."""
         while True:
             threading.Event().wait(LIMITS.worker_check_s)
-            if waiting:
+            if waits():
                 self._send(frames.ALIVE, 0, b"")
 
     def _grow_pool(self, count: int) -> None:
-        for _ in range(self._threads, count):
-            threading.Thread(target=self._compute, name="microbatch", daemon=True).start()
-            self._threads += 1
+        with self._write_lock:
+            for _ in range(self._threads, count):
+                threading.Thread(target=self._compute, name="microbatch", daemon=True).start()
+                self._threads += 1
 
     def _listen(self) -> None:
         while (frame := frames.read(self._file)) is not None:
@@ -110,6 +112,8 @@ class _TaskRunner:
                 self._table.release(column.handle)
         closed = isinstance(request, tasks.Close)
         if isinstance(done, Computed):
+            if isinstance(done.result, tasks.MicrobatchDone):
+                self._grow_pool(done.result.gpu_lanes)
             self._send(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
         else:
             self._send(frames.END, task, _failure(done.reason, done.vnode or ""))
@@ -130,15 +134,19 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 
 def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
-    threads, kernels, home = sys.argv[1:]
+    threads, kernels, home, *device = sys.argv[1:]
     with os.fdopen(os.dup(1), "wb") as results:
         os.dup2(2, 1)  # What libraries print must not come between the results.
         from dcnr.compute import environment
         from dcnr.model.io import node_packages
 
-        environment.prepare(1, portable=kernels == PORTABLE, forked=True)
+        environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
+        # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
+        if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
+            environment.downgrade_portable()
         from dcnr.compute.backend import TorchBackend
         from dcnr.compute.data_parallel.executor import ModelExecutor
+        from dcnr.roles.gpu import GpuProcess
         from dcnr.roles.group import connect
         from dcnr.runtime.tensors import CountedTable
         from dcnr.system.home import HomeObjects
@@ -146,11 +154,16 @@ def main() -> int:
         node_packages.install()
         table = CountedTable(TorchBackend())
         waiting: set[int] = set()
+        gpu = GpuProcess(device[0], int(device[1]), Path(home)) if device and device[0] != "cpu" else None
         executor = ModelExecutor(
-            table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting)
+            table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting), gpu
         )
         worker = _TaskRunner(executor, table, sys.stdin.buffer, results)
-        threading.Thread(target=worker.keep_alive, args=(waiting,), name="keepalive", daemon=True).start()
+
+        def waits() -> bool:
+            return bool(waiting) or (gpu is not None and gpu.waiting)
+
+        threading.Thread(target=worker.keep_alive, args=(waits,), name="keepalive", daemon=True).start()
         worker.run(int(threads))
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.
 

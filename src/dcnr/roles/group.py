@@ -4,6 +4,7 @@ no PNodes: each holds a partition of the model, and only speaks to the leader. I
 from __future__ import annotations
 
 import json
+import os
 import signal
 import socket
 import threading
@@ -18,6 +19,7 @@ from dcnr.machine import Member
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import lower_priority, measure_capabilities
 from dcnr.roles.process import Restart, end_process, process_in
+from dcnr.runtime.forks import OFFER_PORTABLE
 
 if TYPE_CHECKING:
     from dcnr.runtime.ports import MemberCalls, Parcel
@@ -74,11 +76,12 @@ def run_member(
     restart_with: Sequence[str] = (),
 ) -> NoReturn:
     """Runs a group machine: lends this machine to the leader whenever that is reachable, until a signal ends the process. If a computation
-    hangs, the process restarts, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
+    hangs, or if the leader has other kernels, the process restarts, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
 
     Raises :class:`~dcnr.errors.Refused`, and :class:`~dcnr.errors.Unavailable` (home, memory).
     """
-    restart = Restart(restart_with)
+    restart, follows = Restart(restart_with), not portable
+    portable = portable or os.environ.get(OFFER_PORTABLE) == "1"
     if low_priority:
         lower_priority()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -87,9 +90,10 @@ def run_member(
         own = measure_capabilities(1, memory_bytes, portable)  # Each microbatch has one thread.
         own = replace(own, threads=threads, gflops=threads * own.gflops)
         from dcnr.compute.data_parallel.remote_partition import PartitionServer
+        from dcnr.compute.portable import is_supported
         from dcnr.model.memory import mb
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
-        from dcnr.transport.grpc.group import GroupCredentials, lend
+        from dcnr.transport.grpc.group import GroupCredentials, GroupRefused, lend
 
         shown, part, waits = GroupCredentials(secret), PartitionServer(tell), False
 
@@ -117,6 +121,11 @@ def run_member(
         while True:
             try:
                 lend(shown, leader, own, watched, accepted, idle)
+            except GroupRefused as error:
+                if not follows or error.portable == portable or not is_supported():
+                    raise
+                tell(f"starting again with {'portable' if error.portable else 'native'} kernels, as the leader has")
+                restart.with_variable(OFFER_PORTABLE, str(int(error.portable)))
             except Unreachable as error:
                 part.close()
                 if not waits:

@@ -18,6 +18,7 @@ from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import lower_priority, measure_capabilities
+from dcnr.roles.gpu import check_device
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.roles.process import Restart, end_process, host_of, is_loopback, process_in, supervised
 from dcnr.runtime.keywords import function_of
@@ -35,6 +36,7 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
     from dcnr.store.nearby import open_nearby
 
     check_machine_name(options.name)
+    options = replace(options, device=check_device(options.device))
     restart, tell, page = Restart(options.restart_with), options.tell, options.page
     if options.low_priority:
         lower_priority()

@@ -36,6 +36,10 @@ class PNodeOptions:
     threads: int = 1
     portable: bool = False
     """Whether the PNode computes with the slower portable kernels, which give the same bits on CPUs of different types."""
+    device: str = "auto"
+    """The GPU that computes microbatches of mixed sessions: ``auto`` (one that torch finds), ``cpu`` (none), ``cuda:N`` or ``mps``."""
+    gpu_memory_bytes: int = 0
+    """GPU memory that the PNode may use; 0 = most of what is free."""
     insecure: bool = False
     http_proxy: str = ""
     upload_bytes_per_s: float = math.inf

@@ -26,7 +26,7 @@ from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotSt
 from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused
 from dcnr.ids import PeerId
 from dcnr.inference.processes import PROGRAM, ServingProcesses
-from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member, Pause
+from dcnr.machine import AddressesChanged, GroupChanged, Member, Pause
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.pnode.audit.misbehaving import announced
@@ -50,16 +50,14 @@ from dcnr.roles.process import (
     seed_of,
     stop_on_signals,
 )
+from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard
 from dcnr.runtime.driver import Driver, Ports
 from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.runtime.machine_name import alias
 from dcnr.runtime.ports import EventSink, ObjectTransfer
-from dcnr.runtime.process_worker import PROGRAM as COMPUTING
-from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.worker import ThreadWorker
-from dcnr.session.recipe import PORTABLE
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
@@ -134,8 +132,8 @@ class PNodeProcess:
             relay=Relay(LIMITS, pace) if options.relay else None,
             answers=servings,
         )
-        if not self.capabilities.contributing_class:  # The state machine signs gradient sums with it.
-            await self._measure_contributing_class()
+        training = TrainingWorkers(options, folder.path, self._pack)
+        self.capabilities = await training.offered(self.capabilities)
         machine, leader = self._state_machine(hang_factor), None
         if options.lead:
             leader = await lead(options.lead, folder.path, self.capabilities, self._on_group, options.tell_group)
@@ -162,7 +160,7 @@ class PNodeProcess:
                     links=hub,
                     home=folder,
                     sink=sink,
-                    workers=(self.worker, self._data_parallel_worker()),
+                    workers=(self.worker, *training.workers()),
                     servings=servings,
                     check_frame=machine.check_frame,
                     transfer=transfer,
@@ -190,32 +188,11 @@ class PNodeProcess:
         signing = None if self.member is None else partial(sign, self.folder.key)
         return ServingProcesses(self.folder, LIMITS, start, self.worker.yield_processor, signing)
 
-    def _data_parallel_worker(self) -> ProcessWorker:
-        """Returns a worker process for data-parallel training, with the kernels of this process and one thread for each microbatch."""
-        portable, table, liar = self.options.portable, self.table, self.liar
-        arguments = [str(self.capabilities.threads), PORTABLE if portable else "best", str(self.folder.path)]
-        variables = dict(os.environ) | environment.variables(1, portable=portable)
-        pack = partial(model_tasks.pack, content=lambda ref: table.backend.view(table.get(ref.handle)))
-        return ProcessWorker(
-            partial(FORK_SERVERS.popen_alike, COMPUTING, arguments, variables, sys.stderr),
-            lambda task: pack(liar.task(task) if liar else task),
-            model_tasks.unpack,
-        )
-
-    async def _measure_contributing_class(self) -> None:
-        """Adds the data-parallel worker process's numeric class to the capabilities. It equals the PNode's only at one thread."""
-        loop = asyncio.get_running_loop()
-        outcome: asyncio.Future[object] = loop.create_future()
-        worker = self._data_parallel_worker()
-        worker.start(loop, lambda event: None if outcome.done() else outcome.set_result(event))
-        worker.submit(1, model_tasks.Measure(portable=self.options.portable))
-        event = await outcome
-        await asyncio.to_thread(worker.stop, LIMITS.link_grace_s)
-        match event:
-            case Computed(result=model_tasks.Measured(numeric_class=numeric_class)):
-                self.capabilities = replace(self.capabilities, contributing_class=numeric_class)
-            case _:
-                logger.warning("this machine contributes to no session, because its process has failed: %s", event)
+    def _pack(self, task: Any) -> bytes:
+        """Serializes a task for a data-parallel worker process."""
+        table = self.table
+        task = self.liar.task(task) if self.liar else task
+        return model_tasks.pack(task, lambda ref: table.backend.view(table.get(ref.handle)))
 
     def _state_machine(self, hang_factor: int) -> PNodeMachine:
         folder, member = self.folder, self.member

@@ -90,7 +90,11 @@ class Restart:
 
     def __call__(self) -> NoReturn:
         proven = time.monotonic() - self._started_at > LIMITS.worker_proven_s * self.factor
-        variables = self._variables | {_HANG_FACTOR: str(2 if proven else 2 * self.factor)}
+        self.with_variable(_HANG_FACTOR, str(2 if proven else 2 * self.factor))
+
+    def with_variable(self, name: str, value: str) -> NoReturn:
+        """Starts the program again, with another value of one environment variable."""
+        variables = self._variables | {name: value}
         logging.shutdown()
         sys.stdout.flush()
         os.execve(sys.executable, [sys.executable, *self._command], variables)

@@ -25,6 +25,9 @@ from dcnr.errors import Unavailable
 SERVER = "dcnr.cli.processes.fork_server"
 ORCHESTRATOR, PNODE, PORTABLE_PNODE = "orchestrator", "pnode", "portable-pnode"
 """The sets of modules that a fork server can preload; one of them is its argument."""
+OFFER_PORTABLE = "DCNR_OFFER_PORTABLE"
+"""Environment variable. 0 keeps a PNode from offering the portable class, whose worker process cannot be forked. 1 makes a group machine
+compute in that class."""
 NUMBER = struct.Struct("i")
 """Encoding of the integers that a fork server exchanges: the length of a request, a process id, an exit code."""
 

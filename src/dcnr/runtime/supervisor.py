@@ -25,7 +25,7 @@ from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.errors import Unavailable
 from dcnr.membership.names import invented, readable
-from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, ChildProcess, computing
+from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE, ORCHESTRATOR, ChildProcess, computing
 from dcnr.runtime.process_start import start_of
 
 if TYPE_CHECKING:
@@ -160,6 +160,7 @@ class LocalNetwork:
     - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
     - ``low_priority``: PNodes yield the CPU to other programs. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
     - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
+    - ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as for `dcnr pnode`. The others use none.
     - ``gateway``: options of a `dcnr gateway` for this network; empty = there is none.
     """
 
@@ -191,12 +192,15 @@ class LocalNetwork:
         untrusted: Mapping[int, str] | None = None,
         gateway: Sequence[str] = (),
         first_number: int = 0,
+        device: str = "auto",
+        gpu_memory_bytes: int = 0,
     ) -> None:
         self.home = Path(home)
         self._pnodes_at_start = pnodes
         self._threads = threads
         self.portable = portable
         """Whether the PNodes that are started from now on use `--portable` kernels."""
+        self._gpu = ["--device", device, *(["--gpu-memory", str(gpu_memory_bytes)] if gpu_memory_bytes else [])]
         self._store = store or str(self.home / "store")
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
         """The address on which each orchestrator of the local network listens, by number."""
@@ -421,7 +425,7 @@ class LocalNetwork:
         arguments = ["pnode", *bootstrap, "--threads", str(self._threads)]
         if kind := self._untrusted.get(number):
             arguments += ["--misbehave", kind]
-        arguments += self._low_priority + self._cache_limit
+        arguments += self._low_priority + self._cache_limit + (["--device", "cpu"] if number else self._gpu)
         machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
         if pnode_name := machine and f"{machine}-{self._first_number + number}":
             arguments.append(f"--name={pnode_name}")
@@ -440,7 +444,9 @@ class LocalNetwork:
             arguments += ["--store", self._store]
         # Only orchestrators get the keys of a store elsewhere.
         # Everybody on the machine can read the arguments of a process, and an invite has a key.
-        child = self._spawn(name, arguments, without="AWS_", secrets={"DCNR_PNODE_BOOTSTRAP": invite} if invite else {})
+        # Without a community, all PNodes are on this machine and have one numeric class.
+        own = {"DCNR_PNODE_BOOTSTRAP": invite} if invite else {OFFER_PORTABLE: "0"}
+        child = self._spawn(name, arguments, without="AWS_", secrets=own)
         child.pnode_name = pnode_name
         return child
 

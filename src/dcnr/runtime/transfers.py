@@ -175,6 +175,8 @@ class Transfers:
             data: Content | None = file
             if data is None:  # It may be a tensor.
                 data = await self.retainer.read(effect.session, effect.sha256)
+            if data is None:  # An auditor may have received the audited shard as its reducer.
+                data = await asyncio.to_thread(self._home.peer_snapshot, effect.session, effect.sha256)
             if data is None:
                 raise CorruptObject(f"the object {effect.sha256} is missing")
             await self._remote.put_object(

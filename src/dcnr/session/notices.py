@@ -160,8 +160,8 @@ NOTICES: Mapping[str, Notice] = {
     "twins_disagree": Notice(WARNING, "PNodes {peer} and {twin} have different results of step {step}: a third one computes it", followed=True),
     "pairing": Notice(INFO, "the pipeline stage on {peers} can get a twin again", followed=True),
     # audits
-    "audited": Notice(DETAIL, "steps {first} to {last} of PNode {peer}: {result}[, audited by {auditors}][; {reason}][; evidence {evidence}]"),
-    "answer_audited": Notice(DETAIL, "a response of {model} by PNode {peer}: {result}[, audited by {auditors}][; {reason}][; evidence {evidence}]"),
+    "audited": Notice(DETAIL, "steps {first} to {last} of PNode {peer}: {result}[, recomputed by {auditors}][; {reason}][; evidence {evidence}]"),
+    "answer_audited": Notice(DETAIL, "a response of {model} by PNode {peer}: {result}[, recomputed by {auditors}][; {reason}][; evidence {evidence}]"),
     "audit_undecided": Notice(WARNING, "the audit of PNode {peer} by {auditors} has no result: {reason}"),
     "suspected": Notice(WARNING, "PNode {by} doubts what PNode {peer} has sent in step {step}: {reason}", "edge"),
     "receipt_refused": Notice(WARNING, "a receipt of PNode {peer} is refused: {reason}"),

@@ -26,8 +26,12 @@ SEED_MOST = 2**63 - 1
 """Largest seed, of either sign, that random generators accept."""
 SAMPLING_SEEDS = -(2**63), 2**63 - 1
 """Range of the seed for sampling text: that of a signed 64-bit integer."""
-EXACT = ("best", "portable")
-PORTABLE = "portable"
+PORTABLE, MIXED = "portable", "mixed"
+EXACT = ("best", PORTABLE, MIXED)
+MIXED_GRADIENT_BITS = 8
+"""The default ``gradient_bits`` of a mixed session."""
+NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the run gives other bits"
+"""What the command line, the dashboard and releases say about a mixed session."""
 SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
@@ -214,8 +218,8 @@ class RecipeOptions:
     exact: str = option(
         "best",
         PARALLELISM,
-        "How results stay bit-identical across machines: best (use PNodes of one numeric class if they suffice) or portable (wait for "
-        "PNodes with --portable).",
+        "Which machines compute together: best (one numeric class, bit-identical), portable (wait for PNodes with portable kernels) or "
+        "mixed (every CPU and GPU, data-parallel; a second run gives other bits).",
         before="best",
     )
 
@@ -291,6 +295,10 @@ class Recipe(RecipeOptions):
             raise _wrong("gradient_bits", f"must be 0, 8 or 16, found {_shown(self.gradient_bits)}")
         if self.gradient_bits and self.weight_gradients != "step":
             raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
+        if self.mixed and self.redundancy > 1:
+            raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
+        if self.mixed and not self.gradient_bits:
+            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, because only quantized gradients add up anywhere")
         if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
             raise _wrong(
                 "microbatches",
@@ -332,6 +340,11 @@ class Recipe(RecipeOptions):
     def rows(self) -> int:
         """Examples per microbatch."""
         return self.batch_size // self.microbatches
+
+    @property
+    def mixed(self) -> bool:
+        """Whether contributors of every numeric class, and GPUs, compute microbatches."""
+        return self.exact == MIXED
 
     @property
     def rewrites(self) -> tuple[str, ...]:
@@ -445,6 +458,7 @@ class Recipe(RecipeOptions):
 
 FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     PORTABLE: lambda recipe, _: recipe.exact == "portable",
+    MIXED: lambda recipe, _: recipe.mixed,
     "muon-float32": lambda recipe, optimizers: "muon" in optimizers and recipe.optimizer.muon_dtype == "float32",
     SEPARATE_WEIGHT_GRADIENTS: lambda recipe, _: recipe.weight_gradients == "step",
     "columns": lambda recipe, _: recipe.columns != (),

@@ -27,6 +27,7 @@ from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef, is_sha256
+from dcnr.session.recipe import MIXED
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 
 FORMAT = 2
@@ -277,6 +278,11 @@ def trained_origin(session: str, record: Record, step: int, parent: Release | No
         "examples": record.rows_train,
         "recipe": json_bytes(record.recipe.to_json()).decode(),
     }
+
+
+def is_mixed(origin: Mapping[str, str | int]) -> bool:
+    """Whether the :attr:`Release.origin` names a session with ``--exact mixed``, whose weights cannot be recomputed bit for bit."""
+    return f'"exact":"{MIXED}"' in str(origin.get("recipe", ""))
 
 
 def release_in(source: InitialCheckpoint | None) -> str:

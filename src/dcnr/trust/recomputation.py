@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from dcnr.errors import NotFound, UsageError
@@ -20,9 +20,11 @@ class RecomputationPlan:
     numeric_class: str
 
 
-def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int | None) -> RecomputationPlan:
+def plan(
+    entries: Iterable[Entry], commits: Iterable[int], first: int, last: int | None, *, mixed: bool = False
+) -> RecomputationPlan:
     """Widens the steps first..last to the enclosing checkpoints. Raises :class:`NotFound` if none is at the end of the range, and
-    :class:`UsageError` if several numeric classes computed the range: their bits may differ and cannot be compared."""
+    :class:`UsageError` if several numeric classes computed the range of a session that is not ``mixed``, because bits may differ."""
     steps = sorted(commits)
     if not steps:
         raise NotFound("the session has no checkpoint yet, so there is nothing to verify")
@@ -32,7 +34,7 @@ def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int
     end = next(step for step in steps if step >= target)
     base = max((step for step in steps if step <= first and step < end), default=0)
     classes = classes_of(entries, base, end)
-    if len(classes) > 1:
+    if len(classes) > 1 and not mixed:
         raise UsageError(
             f"steps {base + 1} to {end} were computed by several numeric classes ({', '.join(sorted(classes))}): "
             "choose a range within one"
@@ -40,7 +42,7 @@ def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int
     if not classes:
         raise NotFound("no PNode has computed a step of the session yet")
     return RecomputationPlan(
-        base_step=base, commits=tuple(s for s in steps if base < s <= end), numeric_class=next(iter(classes))
+        base_step=base, commits=tuple(s for s in steps if base < s <= end), numeric_class=min(classes)
     )
 
 
@@ -78,6 +80,12 @@ class RecordedSteps:
     states: Mapping[int, Mapping[str, str]]
     """Recorded sha256 of each state, by checkpoint step and VNode."""
     losses: Mapping[int, float]
+    objects: Mapping[int, Mapping[str, bytes]] = field(default_factory=dict)
+    """Of a mixed session, the serialized state of each trained VNode by checkpoint step, to measure distances."""
+
+    @property
+    def mixed(self) -> bool:
+        return bool(self.objects)
 
     @property
     def last_step(self) -> int:
@@ -96,9 +104,22 @@ class RecomputationVerdict:
     sha256_network: str
     sha256_recomputed: str
     differences: tuple[str, ...]
+    loss_distance: float = 0.0
+    """The largest difference between a step's loss and the recomputed one."""
+    weight_distances: Mapping[int, float] = field(default_factory=dict)
+    """Of a mixed session, the L2 distance of the recomputed trained weights, relative to their norm, by checkpoint step."""
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)
+
+    def distances(self) -> list[str]:
+        """Formats the distances between a mixed session and its recomputation."""
+        return [
+            f"the losses differ by at most {self.loss_distance:.2g}",
+            *(f"after step {step}, the weights are {share:.4%} apart" for step, share in self.weight_distances.items()),
+            "with --exact mixed, bits differ between runs. In the first steps, rounding changes a loss by up to about 1e-4; over many steps, "
+            "distances grow, so use --from to check those after a checkpoint",
+        ]
 
     def hashes(self) -> tuple[str, str]:
         """Formats the hashes of the trained and the recomputed states. They name the steps, because other ranges have other hashes."""
@@ -107,6 +128,11 @@ class RecomputationVerdict:
             f"sha256 of all states after {steps}, as trained  {self.sha256_network}",
             f"sha256 of all states after {steps}, recomputed  {self.sha256_recomputed}",
         )
+
+
+def state_file(step: int, vnode: str) -> str:
+    """Returns the name of the file in which the recomputing process gets a VNode's state after ``step``."""
+    return f"{step}-{hashlib.sha256(vnode.encode()).hexdigest()}.safetensors"
 
 
 def combined(states: Mapping[int, Mapping[str, str]]) -> str:

@@ -1,6 +1,7 @@
 """Receipts of data-parallel training: a contributor's signed statement about its sum of gradients, and the evidence of a wrong sum.
 
 Within a numeric class, a sum is determined by the weights and the microbatches. So another PNode can recompute it bit for bit.
+In a mixed session, a PNode of another class recomputes it within a tolerance (:mod:`dcnr.trust.tolerance`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 from dcnr.errors import ProtocolError
@@ -20,9 +22,12 @@ from dcnr.protocol.ranges import Ranges
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.signatures import Verify, is_hexadecimal, is_signed, may_have
+from dcnr.trust.tolerance import loss_distance
 
 SUM = "sum"
 """Signature purpose (domain separator) of a :class:`SumReceipt`."""
+GPU_CLASS = "gpu"
+"""The numeric class in the receipt of a sum to which a GPU may have contributed. Its bits are never compared."""
 _LARGEST = 1e300
 
 
@@ -90,11 +95,24 @@ class SumReceipt:
     @property
     def task(self) -> tuple[Any, ...]:
         """Identity of the computation, equal for all PNodes that were assigned the same sum."""
-        return self.session, self.step, self.version, self.numeric_class, self.microbatches, self.valid_targets
+        return self.session, self.step, self.version, self.microbatches, self.valid_targets
 
     @property
     def result(self) -> tuple[Any, ...]:
         return self.digests, self.losses, self.squares
+
+    def shares_bits(self, other: SumReceipt) -> bool:
+        """Whether two honest PNodes with these receipts must have equal results."""
+        return self.numeric_class == other.numeric_class != GPU_CLASS
+
+    def mean_loss(self, microbatches: int) -> float:
+        """Returns the largest of the model's losses, in absolute value, as a mean over the sum's examples. ``microbatches``: their number per step."""
+        return max(abs(sum(each)) for each in zip(*self.losses, strict=True)) * microbatches / len(self.losses)
+
+    def reported_distance(self, claimed: SumReceipt, microbatches: int) -> float:
+        """Returns how far the losses and activation metrics of ``claimed`` are from these, as a multiple of the tolerance."""
+        ours, theirs = (list(chain(*each.losses, *each.squares)) for each in (self, claimed))
+        return loss_distance(ours, theirs, microbatches=microbatches)
 
 
 def signable(squares: Iterable[float]) -> tuple[float, ...]:
@@ -126,6 +144,8 @@ class WrongSum:
     """Hash of the release's object of each frozen VNode, which the version covers too."""
     behind: int = 0
     """Number of updates that the weights in this evidence lack: 1 = that of the previous step, which ``--delay 1`` allows; else 0."""
+    claimed: tuple[Sha256, ...] = ()
+    """In a mixed session, the hashes of the shards of the accused sum, from which any numeric class can measure its distance."""
     objects: tuple[Sha256, ...] = ()
     """Hashes of the stored weights and examples, in their order in an evidence file; empty if they could not be stored."""
 
@@ -142,6 +162,7 @@ class WrongSum:
                 "objects": list(self.objects),
             }
             | ({"frozen": dict(self.frozen)} if self.frozen else {})
+            | ({"claimed": list(self.claimed)} if self.claimed else {})
         )
 
     @staticmethod
@@ -156,6 +177,7 @@ class WrongSum:
                 portable=bool(value["portable"]),
                 weights=tuple(Sha256(str(sha256)) for sha256 in value["weights"]),
                 frozen=tuple((VNodeId(str(v)), Sha256(str(sha256))) for v, sha256 in value.get("frozen", {}).items()),
+                claimed=tuple(Sha256(str(sha256)) for sha256 in value.get("claimed", ())),
                 behind=int(bool(value["behind"])),
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
             )
@@ -176,7 +198,7 @@ class WrongSum:
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the sum."""
         rows = (sha256 for columns in self.account.rows for sha256 in columns)
-        return tuple(sorted({*self.weights, *dict(self.frozen).values(), *rows}))
+        return tuple(sorted({*self.weights, *dict(self.frozen).values(), *rows, *self.claimed}))
 
     def given_otherwise(self) -> str:
         """Names an input in which the accused contributor and an auditor differ, so that it need not be at fault; '' = none."""
@@ -185,12 +207,13 @@ class WrongSum:
     def check(self, verify: Verify) -> None:
         """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part does not belong to the same sum."""
         claimed = SumReceipt.open(self.receipt, verify)
+        record = Record.from_bytes(self.record)
         for other in (SumReceipt.open(signed, verify) for signed in self.auditors):
-            if other.task != claimed.task or other.peer == claimed.peer:
+            comparable = record.recipe.mixed or other.shares_bits(claimed)
+            if other.task != claimed.task or other.peer == claimed.peer or not comparable:
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
             if other.result == claimed.result:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict PNode {claimed.peer[:12]}")
-        record = Record.from_bytes(self.record)
         if record.id != claimed.session or hashlib.sha256(self.definition).hexdigest() != record.network:
             raise ProtocolError(f"the record or the model is not that of session {claimed.session[:12]}")
         if self.objects not in ((), self.inputs):

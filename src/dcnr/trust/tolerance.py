@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import inf, sqrt
 
 from dcnr.model.metrics import is_plain_entropy
 from dcnr.model.network import Network, Segment
 from dcnr.model.node_type import compute_dtype
+from dcnr.model.types import CATALOGUE
 from dcnr.protocol.frames import Direction
 
 SKETCH = 32
@@ -17,6 +19,47 @@ TOLERANCES = {"float64": 2e-14, "float32": 5e-6, "bfloat16": 0.2}
 measured. In bfloat16 kernels may also round at other places, so this is more than twice the complete rounding error."""
 SUMMED = 2048
 """Number of terms in the longest sums with which :data:`TOLERANCES` were measured. The number of layers makes no difference."""
+
+
+SUM_TOLERANCE = 0.01
+"""Tolerated relative distance between two sums of the same quantized gradients in a mixed session, and between their losses. Quantization
+magnifies a difference of 5e-6 to about 1e-3, because it flips whole units. TF32 and bfloat16 exceed the tolerance."""
+FLIPS_FORGIVEN = 8
+"""Number of flipped units, the largest ones, that do not count for the distance of two sums. One can be more than 1 % of a small model."""
+LOGIT_ERROR = 4e-6
+"""Absolute rounding error of a float32 log-probability. Divided by the loss, it is the relative error of a cross entropy's gradient."""
+GPU_MARGIN = 10.0
+"""Multiple of the tolerance up to which a GPU's wrong sum may be due to its rounding, so that its PNode is not accused."""
+_KINKS = ("relu", "maxpool2d")
+"""Node types whose gradients jump, so that the rounding of one activation can change a small sum by any share."""
+FAR = 1e9
+"""Distance of sums that cannot be compared. JSON has no infinity."""
+
+
+def loss_distance(ours: Sequence[float], theirs: Sequence[float], *, microbatches: int) -> float:
+    """Returns the largest difference between the losses and activation metrics of microbatches, as a multiple of the tolerance. A loss
+    is a microbatch's share of the mean of a step with so many ``microbatches``."""
+    if len(ours) != len(theirs):
+        return FAR
+    floor = 10 * LOGIT_ERROR / microbatches
+    distances = (abs(one - other) / (SUM_TOLERANCE * abs(one) + floor) for one, other in zip(ours, theirs, strict=True))
+    return max((each if each < FAR else FAR for each in distances), default=0.0)
+
+
+def may_be_rounding(network: Network, *, gpu: bool, reported: float, measured: float) -> bool:
+    """Whether a sum of another numeric class may be honest although it exceeds the tolerance, so that it is discarded without an accusation.
+    ``reported`` and ``measured``: the distances of its losses and its gradients, as multiples of the tolerance."""
+    kinds = {info.node.type for info in network.vnodes.values()}
+    jumps = any(kind in _KINKS or CATALOGUE[kind].package for kind in kinds)
+    return max(reported, 0.0 if jumps else measured) <= (GPU_MARGIN if gpu else 1)
+
+
+def why_not_mixed(network: Network) -> str:
+    """Returns why honest machines could not keep :data:`SUM_TOLERANCE` with this model; '' = they can."""
+    for vnode, info in network.vnodes.items():
+        if compute_dtype(info.settings) == "bfloat16":
+            return f"VNode {vnode} computes in bf16, whose rounding cannot be told from a wrong result: add --precision float32"
+    return ""
 
 
 def tolerance(network: Network, segment: Segment, direction: Direction, loss: float) -> float:

@@ -26,7 +26,7 @@ OBSTACLES: Mapping[str, str] = {
     TRAFFIC: "a PNode had received more than it keeps for auditors",
     BEHIND: "the audits of earlier steps took too long",
     BUSY: "all PNodes that could compute them again were computing other audits",
-    NOBODY: "there was no other PNode of the same numeric class, of another operator and with enough memory",
+    NOBODY: "there was no other PNode of the same numeric class, with enough memory and, if there are several, of another operator",
     UNTRUSTED: "another PNode got a different result, but no trusted PNode could confirm it, so nobody was accused "
     "(an operator of the community certifies one with `dcnr trust issue`)",
     UNDECIDED: "auditors were lost or too slow, did not get the data, or disagreed with each other",

@@ -7,7 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from json import loads
+from json import dumps, loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,7 +15,7 @@ import typer
 
 from dcnr.cli.connection import open_client, running_networks, state_folder
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, say, size
+from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, printable, say, size
 from dcnr.cli.up import is_free
 from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
@@ -175,14 +175,41 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
     )
 
 
-def check_reachability() -> Iterator[Check]:
+def _homes(given: Path | None) -> list[Path]:
+    """Returns the ``given`` home folder of a PNode or those within it, or else the default ones and those of the running `dcnr up`."""
+    homes = [state_folder() / "joined", state_folder() / "pnode"]
+    return (
+        [given, *sorted(given.glob("pnode-*"))]
+        if given
+        else [*homes, *(home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))]
+    )
+
+
+def check_gpu(home: Path | None = None) -> Iterator[Check]:
+    """Reports the newest state of each PNode's GPU, and an NVIDIA GPU that torch's build cannot use."""
+    from dcnr.cli.doctor.device import advice
+    from dcnr.roles import gpu
+
+    reports = list(filter(None, map(gpu.GpuReport.load, _homes(home))))
+    for report in reports:
+        passed = f"has passed its self-test, with {size(report.memory_bytes)}"
+        state = f"is not used, and the CPU computes: {report.failure}" if report.failure else passed
+        yield Check(name="gpu", found=printable(f"{report.name or report.device} {state}"), fix=advice(report))
+    if not reports and (card := gpu.nvidia_card()):
+        if check_torch().fatal or not gpu.may_have_gpu("auto"):
+            fix = f"to use it in sessions with --exact mixed, install a CUDA build of torch (3 GB): {gpu.INSTALL_CUDA}"
+            yield Check(name="gpu", found=f"{card}, but torch is built without CUDA", fix=fix)
+        else:
+            yield Check(name="gpu", found=f"{card}: `dcnr doctor --device` tests it")
+
+
+def check_reachability(given: Path | None = None) -> Iterator[Check]:
     """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
     from dcnr.membership.reachability import UNREACHABLE
     from dcnr.roles.pnode_options import REACHABILITY
     from dcnr.system.home_lock import user_of
 
-    homes = [state_folder() / "joined", state_folder() / "pnode"]
-    for home in [*homes, *(home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))]:
+    for home in _homes(given):
         try:
             verdict = loads((home / REACHABILITY).read_bytes())
         except FileNotFoundError:
@@ -232,7 +259,7 @@ def _cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def checks(store: str | None, network: str | None) -> Iterator[Check]:
+def checks(store: str | None, network: str | None, home: Path | None = None) -> Iterator[Check]:
     yield check_python()
     yield check_torch()
     yield check_kernels()
@@ -241,7 +268,8 @@ def checks(store: str | None, network: str | None) -> Iterator[Check]:
     yield check_proxy(os.environ)
     yield check_disk()
     yield check_machine()
-    yield from check_reachability()
+    yield from check_gpu(home)
+    yield from check_reachability(home)
     yield from check_network(network)
     if store is not None:
         yield check_store(store)
@@ -266,6 +294,19 @@ def _numeric(against: Path | None, json: bool) -> None:
         for name in comparison["differ"]:
             say(f"  the results of kernel {name} differ")
     if not comparison["equal"]:
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _device(device: str, json: bool) -> None:
+    from dcnr.cli.doctor.device import device_report
+    from dcnr.roles.gpu import check_device
+
+    report = device_report(check_device(device))
+    if json:
+        print_json(report)
+    else:
+        say(dumps(report, indent=1))
+    if not report["passed"]:
         raise typer.Exit(EXIT_FAILURE)
 
 
@@ -294,21 +335,35 @@ def doctor(
         ),
     ] = False,
     minutes: Annotated[float, typer.Option(min=0.0, help="With --compute: duration of the test.")] = 1.0,
+    device: Annotated[
+        str | None,
+        typer.Option(
+            "--device",
+            metavar="[DEVICE]",
+            help="Only run the self-test of a GPU (auto, cuda:N or mps), and print a report that you can send in. Without DEVICE: auto.",
+        ),
+    ] = None,
+    home: Annotated[
+        Path | None, typer.Option(help="The home folder of the PNode or of `dcnr up` to check, if it was given one.")
+    ] = None,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
     """Check this machine, and say how to fix problems.
 
-    Also checks the network if one is given or runs here. Exits with 1 if something essential is missing, or if --against
-    finds a difference.
+    Also checks the network if one is given or runs here. Exits with 1 if something essential is missing, if --against
+    finds a difference, or if the GPU fails --device.
     """
     if against is not None and not numeric:
         raise UsageError(f"--against {against} needs --numeric")
     if numeric:
         _numeric(against, json)
         return
+    if device is not None:
+        _device(device, json)
+        return
     fatal = False
-    for check in [check_computing(minutes)] if compute else checks(store, network):
+    for check in [check_computing(minutes)] if compute else checks(store, network, home):
         fatal = fatal or check.fatal
         if json:
             print_json({"check": check.name, "ok": not check.fix, "found": check.found, "mend": check.fix})

@@ -234,17 +234,17 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     return {"serving_class": serving_class, "tokens": tokens}
 
 
-def check(path: Path, threads: int) -> dict[str, object]:
+def check(path: Path, threads: int, portable: bool = False) -> dict[str, object]:
     """Verifies the evidence file at ``path``, recomputes its step, sum or response, and returns the result to print."""
     opened, objects = from_file(path.read_bytes(), verify)
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):
         return drawn_again(evidence, objects, threads)
     if isinstance(evidence, WrongSum):
-        return summed_again(evidence, objects)
-    from dcnr.compute.environment import measure_kernels
+        return summed_again(evidence, objects, portable)
+    from dcnr.compute.environment import adopt_class
 
-    numeric_class, _, _ = measure_kernels(evidence.threads, evidence.portable)
+    numeric_class = adopt_class(evidence.account.numeric_class, evidence.threads, evidence.portable)
     if numeric_class != evidence.account.numeric_class:
         return {"numeric_class": numeric_class}
     rerun = Rerun(evidence, objects)
@@ -255,7 +255,7 @@ def check(path: Path, threads: int) -> dict[str, object]:
 def main() -> int:
     try:
         node_packages.install()
-        sys.stdout.write(json.dumps(check(Path(sys.argv[1]), int(sys.argv[2]))) + "\n")
+        sys.stdout.write(json.dumps(check(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"])) + "\n")
     except DCNRError as error:
         sys.stderr.write(f"{error}\n")
         return 1

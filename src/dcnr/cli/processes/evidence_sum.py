@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from dataclasses import replace
 
+from dcnr.compute import environment
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import TensorRef
@@ -16,34 +18,38 @@ from dcnr.runtime.durable import pieces
 from dcnr.runtime.ports import Content
 from dcnr.runtime.tensors import CountedTable
 from dcnr.session.record import Record
-from dcnr.trust.sums import WrongSum, signable
+from dcnr.trust.sums import GPU_CLASS, WrongSum, signable
+from dcnr.trust.tolerance import may_be_rounding
 
 
 class _Objects:
-    """Read-only :class:`dcnr.runtime.ports.Objects` over the objects of the evidence. Writes are hashed and discarded."""
+    """The objects of the evidence, and those that are written, in memory (:class:`dcnr.runtime.ports.Objects`)."""
 
     def __init__(self, objects: Mapping[Sha256, bytes]) -> None:
-        self._objects = objects
+        self._objects = dict(objects)
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
         return self._objects[sha256]
 
     def write(self, session: SessionId, data: Content) -> Sha256:
-        return Sha256(hashlib.sha256(b"".join(pieces(data))).hexdigest())
+        content = b"".join(pieces(data))
+        sha256 = Sha256(hashlib.sha256(content).hexdigest())
+        self._objects[sha256] = content
+        return sha256
 
 
-def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[str, object]:
-    """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences. Raises
-    :class:`ComputeError` if the sum cannot be computed from the evidence."""
+def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable: bool) -> dict[str, object]:
+    """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences; otherwise,
+    for a mixed session, the distance as a multiple of the tolerance. Raises :class:`ComputeError` if the evidence does not suffice."""
+    claimed, record = evidence.account, Record.from_bytes(evidence.record)
+    numeric_class = environment.adopt_class(claimed.numeric_class, 1, portable)
+    if numeric_class != claimed.numeric_class and not record.recipe.mixed:
+        return {"numeric_class": numeric_class}
     from dcnr.compute.backend import TorchBackend
     from dcnr.compute.data_parallel.executor import ModelExecutor
 
-    claimed, record = evidence.account, Record.from_bytes(evidence.record)
     table = CountedTable(TorchBackend())
     run = ModelExecutor(table, _Objects(objects)).execute
-    numeric_class = run(tasks.Measure(portable=evidence.portable)).numeric_class
-    if numeric_class != claimed.numeric_class:
-        return {"numeric_class": numeric_class}
     opened: tasks.Opened = run(
         tasks.Open(
             session=claimed.session,
@@ -71,7 +77,7 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[st
         table.backend.view(tensor)[:] = objects[sha256]
         return TensorRef(handle=table.put(tensor), shape=shape, dtype=dtype)
 
-    differences = []
+    differences, own_losses, own_squares = [], [], []
     measures = [metric.name for metric in network.definition.metrics if metric.type == "activation_rms"]
     for number, hashes, losses, squares in zip(numbers, claimed.rows, claimed.losses, claimed.squares, strict=True):
         columns = tuple(map(rows, opened.columns, hashes))
@@ -79,11 +85,28 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[st
             tasks.Microbatch(step=claimed.step, microbatch=number, columns=columns, valid_targets=claimed.valid_targets)
         )
         run(tasks.Credit(step=claimed.step, microbatches=(number,)))
+        own_losses.append(done.losses)
+        own_squares.append(signable(dict(done.squares)[name] for name in measures))
         if done.losses != losses:
             differences.append(f"the loss of microbatch {number}")
-        if signable(dict(done.squares)[name] for name in measures) != squares:
+        if own_squares[-1] != squares:
             differences.append(f"the activations of microbatch {number}")
     written: tasks.Sliced = run(tasks.WriteSum(step=claimed.step, slices=len(claimed.digests), digests=True))
+    if numeric_class != claimed.numeric_class:
+        own, count = replace(claimed, losses=tuple(own_losses), squares=tuple(own_squares)), record.recipe.microbatches
+        distance = reported = own.reported_distance(claimed, count)
+        if evidence.claimed:
+            comparison = tasks.CompareSums(
+                step=claimed.step,
+                microbatches=numbers,
+                own=tuple(each.sha256 for each in written.slices),
+                claimed=evidence.claimed,
+                digests=claimed.digests,
+                loss=own.mean_loss(count),
+            )
+            distance = max(distance, run(comparison).distance)
+        honest = may_be_rounding(network, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=distance)
+        return {"numeric_class": numeric_class, "distance": distance, "may_be_rounding": honest}
     if written.digests != claimed.digests:
         differences.insert(0, "the sum of the gradients")
     return {"numeric_class": numeric_class, "differences": differences}

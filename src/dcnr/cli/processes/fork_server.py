@@ -61,6 +61,8 @@ def main() -> None:
     from setproctitle import getproctitle, setproctitle  # Only for Linux, as all of this.
 
     getproctitle()  # It finds the place of the title by the first environment.
+    # Autograd cannot be used after a fork if it has seen a GPU before. Children get their own value back, for their GPU's process.
+    os.environ["CUDA_VISIBLE_DEVICES"] = ""
     before = dict(os.environ)
     gc.disable()  # Nearly all that is loaded stays, so looking for garbage in it would be a waste of time.
     with contextlib.suppress(DCNRError, ImportError, OSError):  # The child itself says what is wrong.

@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 import os
 import tempfile
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,19 +21,22 @@ from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
+from dcnr.orchestrator.placement.numeric_classes import is_portable, offered_classes
 from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
-from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan
+from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan, state_file
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
+    from dcnr.ids import VNodeId
+    from dcnr.session.checkpoint import CheckpointManifest
 
 
 def run_child(
     module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
-) -> Iterator[Any]:
+) -> Generator[Any]:
     """Runs ``python -m MODULE ARGUMENTS`` with the settings of a numeric class, and yields its JSON lines. Raises :class:`ComputeError` if
     it fails or hangs. ``kernels``: more environment variables, which are read while torch is loaded."""
     # A fork server sets these variables itself. Passing them would select another server than that of this process's PNodes.
@@ -79,8 +82,8 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
     """Fetches a session's record, log, checkpoint hashes and starting states from the network. Raises the errors of :func:`plan`."""
     files = run.files()
     entries = [Entry.from_bytes(entry) for entry in files.entries]
-    planned = plan(entries, (c.step for c in files.commits), first, last)
     record = Record.from_bytes(files.record)
+    planned = plan(entries, (c.step for c in files.commits), first, last, mixed=record.recipe.mixed)
     record = replace(record, recipe=trained(record.recipe, entries))
     manifests = {step: run.manifest(files, step) for step in planned.commits}
     base = run.manifest(files, planned.base_step) if planned.base_step else run.initial(files)
@@ -89,13 +92,15 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
     if frozen and (release := run.initial(files)) is not None:
         # The record names the release, so a checkpoint that names other frozen weights is found to differ.
         sources |= {vnode: release for vnode in release.states if vnode in frozen}
-    base_objects: dict[str, bytes] = {}
-    for vnode, manifest in sources.items():
+
+    def download(manifest: CheckpointManifest, vnode: VNodeId) -> bytes:
+        nonlocal files
         try:
-            base_objects[vnode] = run.state_object(files, manifest, vnode)
+            return run.state_object(files, manifest, vnode)
         except Refused:  # Downloading a large model may take longer than a token is valid.
             files = run.files()
-            base_objects[vnode] = run.state_object(files, manifest, vnode)
+            return run.state_object(files, manifest, vnode)
+
     losses = {
         step: loss
         for manifest in manifests.values()
@@ -111,23 +116,30 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
         threads=threads,
         portable=portable,
         base_step=planned.base_step,
-        base_objects=base_objects,
+        base_objects={vnode: download(manifest, vnode) for vnode, manifest in sources.items()},
         states={
             step: {vnode: stored.sha256 for vnode, stored in manifest.states.items()}
             for step, manifest in manifests.items()
         },
         losses=losses,
+        objects={
+            step: {vnode: download(manifest, vnode) for vnode in manifest.states if vnode not in frozen}
+            for step, manifest in manifests.items()
+            if record.recipe.mixed
+        },
     )
 
 
 def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, bool]:
     """Returns the worker threads of a numeric class, and whether the class is portable. If no machine of the class is connected: one thread
     (a PNode's default) and the session's own setting."""
+    if record.recipe.mixed:
+        return 1, False
     for offered in (node.capabilities for node in net.nodes()):
-        if numeric_class in (offered.numeric_class, offered.contributing_class):
+        if numeric_class in (offered.numeric_class, *offered_classes(offered)):
             # A data-parallel contributor computes each microbatch with one thread.
             threads = offered.threads if offered.numeric_class == numeric_class else 1
-            return threads, any(fact.startswith("portable=") for fact in offered.class_facts)
+            return threads, is_portable(numeric_class, offered)
     return 1, record.recipe.exact == "portable"
 
 
@@ -138,20 +150,25 @@ def recompute(
     its loss is equal. Raises :class:`ComputeError` if the child fails."""
     differences: list[str] = []
     states: dict[int, dict[str, str]] = {}
+    distances: dict[int, float] = {}
+    loss_distance = 0.0
     for line in _child(address, recorded):
         match line:
             case {"step": step, "loss": loss}:
                 expected = recorded.losses.get(step)
                 equal = expected is None or expected == loss
-                if not equal:
+                if expected is not None and not equal:
+                    loss_distance = max(loss_distance, abs(expected - loss))
                     differences.append(f"step {step}: the session's loss is {expected!r}, recomputed {loss!r}")
                 if on_step is not None:
                     on_step(step, equal)
             case {"commit": step, "states": found}:
                 states[step] = found
+                distances |= {step: line["distance"]} if recorded.mixed else {}
             case _:
                 raise ComputeError(f"unexpected output of the recomputing process: {line!r}")
-    return compared(recorded, states, differences)
+    verdict = replace(compared(recorded, states, differences), loss_distance=loss_distance, weight_distances=distances)
+    return replace(verdict, differences=()) if recorded.mixed else verdict
 
 
 def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
@@ -160,15 +177,15 @@ def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
         folder = Path(name)
         (folder / "record.json").write_bytes(recorded.record)
         (folder / "definition.json").write_bytes(recorded.definition)
-        for vnode, data in recorded.base_objects.items():
-            (folder / f"{hashlib.sha256(vnode.encode()).hexdigest()}.safetensors").write_bytes(data)
+        for step, objects in {recorded.base_step: recorded.base_objects, **recorded.objects}.items():
+            for vnode, data in objects.items():
+                (folder / state_file(step, vnode)).write_bytes(data)
         (folder / "request.json").write_text(
             json.dumps(
                 {
                     "address": address,
                     "session": recorded.session,
                     "threads": recorded.threads,
-                    "portable": recorded.portable,
                     "numeric_class": recorded.numeric_class,
                     "base_step": recorded.base_step,
                     "base_vnodes": list(recorded.base_objects),
@@ -176,4 +193,20 @@ def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
                 }
             )
         )
-        yield from run_child("dcnr.cli.processes.verify_child", [folder], recorded.threads, recorded.portable)
+        own = ""
+        # If no connected PNode has the class, it may be the portable one all the same.
+        for portable in dict.fromkeys((recorded.portable, True)):
+            arguments = [folder, int(portable)]
+            with closing(run_child("dcnr.cli.processes.verify_child", arguments, recorded.threads, portable)) as lines:
+                offered = next(lines)
+                own = own or offered["numeric_class"]
+                if recorded.mixed or offered["numeric_class"] == recorded.numeric_class:
+                    yield from lines
+                    return
+            if not offered["portable_supported"]:
+                break
+        raise ComputeError(
+            f"recomputing failed: this machine has numeric class {own[:8]}, but the steps were computed by class "
+            f"{recorded.numeric_class[:8]}. Nothing was compared. Verify on a machine with the same processor and torch (`dcnr doctor` "
+            "shows both)"
+        )

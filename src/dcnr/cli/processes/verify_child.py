@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -15,14 +16,16 @@ from typing import Any
 import numpy as np
 
 from dcnr.client.blocking import Client
-from dcnr.errors import DCNRError, Refused, UsageError
+from dcnr.errors import DCNRError, Refused
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.io import node_packages
+from dcnr.model.network import Network
 from dcnr.protocol.messages import RowsRef
 from dcnr.roles.client import connect
 from dcnr.session.columns import applied
 from dcnr.session.record import Record
+from dcnr.trust.recomputation import state_file
 
 
 class NetworkRows:
@@ -79,18 +82,31 @@ def _emit(line: dict[str, Any]) -> None:
     sys.stdout.flush()
 
 
-def recompute(folder: Path) -> None:
-    """Trains from the base step to the last checkpoint, and prints every loss and, at each checkpoint, every state's sha256."""
+def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:
+    """Returns the L2 distance between the recomputed weights and the session's after ``step``, relative to the norm of those."""
+    from dcnr.compute.state_object import read_weights
+
+    apart = norm = 0.0
+    for vnode, data in ours.items():
+        specs = {f"param.{spec.name}": (spec.dtype, spec.shape) for spec in network.vnodes[vnode].parameters}
+        theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs)
+        for key, tensor in read_weights(data, specs).items():
+            apart += float((tensor.double() - theirs[key]).square().sum())
+            norm += float(theirs[key].double().square().sum())
+    return math.sqrt(apart / (norm or 1.0))
+
+
+def recompute(folder: Path, portable: bool) -> None:
+    """Prints this process's numeric class. Then trains from the base step to the last checkpoint, and prints every loss and, at each
+    checkpoint, every state's sha256 and, of a mixed session, the distance of the weights."""
     request = json.loads((folder / "request.json").read_text())
-    from dcnr.compute.environment import measure_kernels
+    from dcnr.compute.environment import adopt_class
+
+    numeric_class = adopt_class(request["numeric_class"], request["threads"], portable)
+    from dcnr.compute.portable import is_supported
     from dcnr.oracle import Trainer
 
-    numeric_class, _, _ = measure_kernels(request["threads"], request["portable"])
-    if numeric_class != request["numeric_class"]:
-        raise UsageError(
-            f"this machine has numeric class {numeric_class[:8]}, but the steps were computed by class {request['numeric_class'][:8]}. "
-            "Nothing was compared. Verify on a machine with the same processor and torch (`dcnr doctor` shows both)"
-        )
+    _emit({"numeric_class": numeric_class, "portable_supported": is_supported()})
     record = Record.from_bytes((folder / "record.json").read_bytes())
     definition = from_canonical_json((folder / "definition.json").read_bytes())
     commits = set(request["commits"])
@@ -100,7 +116,7 @@ def recompute(folder: Path) -> None:
         frozen = {}
         if request["base_vnodes"]:
             objects = {
-                VNodeId(vnode): (folder / f"{hashlib.sha256(vnode.encode()).hexdigest()}.safetensors").read_bytes()
+                VNodeId(vnode): (folder / state_file(request["base_step"], vnode)).read_bytes()
                 for vnode in request["base_vnodes"]
             }
             if request["base_step"]:
@@ -113,13 +129,15 @@ def recompute(folder: Path) -> None:
             done = trainer.step()
             _emit({"step": done.step, "loss": done.loss})
             if done.step in commits:
-                _emit({"commit": done.step, "states": frozen | _hashes(trainer.state_objects())})
+                states = trainer.state_objects()
+                distance = _distance(trainer.network, states, folder, done.step) if record.recipe.mixed else 0.0
+                _emit({"commit": done.step, "states": frozen | _hashes(states), "distance": distance})
 
 
 def main() -> int:
     try:
         node_packages.install()
-        recompute(Path(sys.argv[1]))
+        recompute(Path(sys.argv[1]), sys.argv[2] == "1")
     except DCNRError as error:
         sys.stderr.write(f"{error}\n")
         return 1

@@ -34,6 +34,8 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
         "numeric_class": offered.numeric_class[:8],
         "trust": "untrusted" if info.untrusted else "certified" if info.operator else "local",
     }
+    if offered.accelerator:
+        row |= {"gpu": offered.accelerator[:80], "gpu_bytes": offered.accelerator_bytes}
     if credit is not None:
         row |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
     return row

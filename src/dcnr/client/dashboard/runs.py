@@ -166,6 +166,7 @@ class WatchedRun:
             "gradient bits": recipe.gradient_bits or "not quantized",
             "delay": recipe.delay,
             "redundancy": recipe.redundancy,
+            "exact": "mixed: repeating the run gives other bits" if recipe.mixed else recipe.exact,
             "seed": str(recipe.seed),  # JavaScript would round it.
             "began with": "random weights" if init is None else shown_source(init, self.info.init_release),
         }

@@ -14,7 +14,8 @@ from dcnr.config import Limits
 from dcnr.membership.names import Names
 from dcnr.protocol import messages as m
 from dcnr.session.events import REQUESTED, parse
-from dcnr.session.release import CURRENT, ReleaseInfo, release_in
+from dcnr.session.recipe import NOT_REPEATABLE
+from dcnr.session.release import CURRENT, ReleaseInfo, is_mixed, release_in
 
 PRESENT = ("working", "waiting", "silent")
 """States in which a PNode counts toward the dashboard's totals of machines, threads and memory."""
@@ -151,5 +152,6 @@ def _release(info: ReleaseInfo) -> dict[str, Any]:
         "added_unix_s": info.added_unix_s,
         "current": info.current,
         "licence": release.licence,
-        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items()),
+        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items())
+        + f"; {NOT_REPEATABLE}" * is_mixed(release.origin),
     }

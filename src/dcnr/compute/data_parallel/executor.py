@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from torch import Tensor
@@ -26,6 +27,7 @@ from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_m
 from dcnr.compute.data_parallel.shard_io import ShardIO, expect_new, label_of, put
 from dcnr.compute.data_parallel.shards import labels
 from dcnr.compute.data_parallel.whole_model import HERE, Outputs
+from dcnr.compute.gpu.offload import Gpu, Offload
 from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
@@ -67,7 +69,11 @@ class ModelExecutor:
     has changed, or the session must be opened again.
     """
 
-    def __init__(self, table: TensorTable, objects: Objects, connect: Connect | None = None) -> None:
+    def __init__(
+        self, table: TensorTable, objects: Objects, connect: Connect | None = None, gpu: Gpu | None = None
+    ) -> None:
+        self._gpu = gpu
+        self._offload: Offload | None = None
         self._table, self._objects, self._connect = table, objects, connect
         self._model: _OpenModel | None = None
 
@@ -82,6 +88,7 @@ class ModelExecutor:
                 self._model.end()
                 frozen = self._model.reusable(task) if isinstance(task, t.Open) else {}
             self._model = None
+            self._switch_gpu(task)
             environment.return_freed_memory()
         if isinstance(task, t.Close):
             return t.Closed()
@@ -96,8 +103,18 @@ class ModelExecutor:
         if self._model is None:
             raise ComputeError("no session is open here")
         if isinstance(task, t.Microbatch):
-            return self._model.compute(task, [self._table.get(column.handle) for column in task.columns])
+            return self._model.compute(task, [self._table.get(column.handle) for column in task.columns], self._offload)
         return self._model.execute(task)
+
+    def _switch_gpu(self, task: t.Open | t.Close) -> None:
+        """Gives each session a GPU process of its own, which starts with the first microbatch for it. A group uses no GPU."""
+        opened = task if isinstance(task, t.Open) and not task.shares else None
+        if self._offload is not None:
+            if opened is not None and opened.session == self._offload.session:
+                self._offload.forget_weights()
+                return
+            self._offload.close()
+        self._offload = None if opened is None or self._gpu is None else Offload(self._gpu, opened)
 
 
 class _OpenModel:
@@ -180,14 +197,32 @@ class _OpenModel:
 
     # --- microbatches ------------------------------------------------------------------------------------------
 
-    def compute(self, task: t.Microbatch, columns: list[Tensor]) -> t.MicrobatchDone:
-        begun = time.perf_counter()
+    def compute(self, task: t.Microbatch, columns: list[Tensor], offload: Offload | None) -> t.MicrobatchDone:
         with self._condition:
             accounting = self._steps.get(task.step)
             if accounting is None or accounting.over or self._broken:
                 raise ComputeError(f"the weights are not those for step {task.step}")
             accounting.running += 1
-            run, finite = next(self._runs), True
+            run = next(self._runs)
+        try:
+            named = dict(zip(self.whole.columns, columns, strict=True))
+            on_cpu = partial(self._on_cpu, task, named, run)
+            if offload is None:
+                done = on_cpu()
+            else:
+                done = offload.compute(task, named, self.whole, self._partitions[HERE].steps[task.step], run, on_cpu)
+            # Another run has the same result.
+            if accounting.waiting.setdefault(task.microbatch, (run, done.finite))[0] != run:
+                self._each(lambda part: part.drop(task.step, [run], False))
+        finally:
+            with self._condition:
+                accounting.running -= 1
+                self._condition.notify_all()
+        return done
+
+    def _on_cpu(self, task: t.Microbatch, columns: Mapping[str, Tensor], run: int) -> t.MicrobatchDone:
+        """Computes a microbatch. The partitions keep its gradient under the id ``run``."""
+        begun, finite = time.perf_counter(), True
 
         def forward(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
             return self._partitions[segment.host].forward(task.step, run, task.microbatch, segment.index, inputs, valid)
@@ -198,17 +233,8 @@ class _OpenModel:
             finite &= good
             return sent
 
-        try:
-            named = dict(zip(self.whole.columns, columns, strict=True))
-            passed = self.whole.forward_by(forward, named, task.valid_targets)
-            self.whole.backward_by(backward)
-            # Another run has the same bits.
-            if accounting.waiting.setdefault(task.microbatch, (run, finite))[0] != run:
-                self._each(lambda part: part.drop(task.step, [run], False))
-        finally:
-            with self._condition:
-                accounting.running -= 1
-                self._condition.notify_all()
+        passed = self.whole.forward_by(forward, columns, task.valid_targets)
+        self.whole.backward_by(backward)
         seconds = time.perf_counter() - begun
         return t.MicrobatchDone(losses=passed.losses, squares=passed.squares, finite=finite, seconds=seconds)
 
@@ -254,6 +280,9 @@ class _OpenModel:
                 return self._forget(task)
             case t.WriteSum():
                 return self._write_sum(task)
+            case t.CompareSums():
+                self._expect(task.step)
+                return self._shard_io.compare_sums(task)
             case t.AddSum():
                 return self._add_sum(task)
             case t.UpdateModel():

@@ -31,7 +31,7 @@ _Sums = dict[VNodeId, QuantizedGradients]
 
 
 @dataclass(slots=True, kw_only=True)
-class _StepTensors:
+class StepTensors:
     """One machine's weights, autograd graphs and gradients of an unfinished step. A *run* is one attempt at computing a microbatch."""
 
     weights: dict[VNodeId, PublishedWeights]
@@ -74,7 +74,7 @@ class ModelPartition:
         self.frozen: dict[VNodeId, VNodeState] = {}
         """The loaded states of frozen VNodes. They never change, so a later partition of the same model can take them over."""
         self._states: dict[VNodeId, VNodeState] = {}
-        self._steps: dict[int, _StepTensors] = {}
+        self.steps: dict[int, StepTensors] = {}
         self._changes: Changes = {}
         self._staged: dict[int, list[Array]] = {}
         """Received pieces of the updater's weight delta, until :meth:`apply`. Keys: 0 = integers, 1 = their scales, 2 = gradient scales."""
@@ -131,18 +131,18 @@ class ModelPartition:
     def begin(self, step: int, ahead: int) -> None:
         """Pins the weights with which a step's microbatches are computed. ``ahead``: the number of updates that come before its own."""
         states = self.frozen | self._states
-        self._steps[step] = _StepTensors(weights={vnode: state.published[ahead] for vnode, state in states.items()})
+        self.steps[step] = StepTensors(weights={vnode: state.published[ahead] for vnode, state in states.items()})
         self._changes = {}
 
     def stop(self, step: int | None) -> None:
         """Makes the running microbatches of a step fail soon; ``None`` = those of all steps."""
-        for number, each in list(self._steps.items()):
+        for number, each in list(self.steps.items()):
             each.over |= step in (None, number)
 
     def forward(
         self, step: int, run: int, microbatch: int, segment: int, inputs: Sequence[Tensor], valid: Sequence[int]
     ) -> Outputs:
-        open_step = self._steps[step]
+        open_step = self.steps[step]
         with self._threads:
             outputs, graph = self._whole.forward_of(
                 segment,
@@ -161,7 +161,7 @@ class ModelPartition:
         self, step: int, run: int, microbatch: int, segment: int, grads: Sequence[Tensor]
     ) -> tuple[Sequence[Tensor], bool]:
         """Runs a segment's backward pass. Returns the gradients for earlier segments, and whether the weight gradients are finite so far."""
-        open_step = self._steps[step]
+        open_step = self.steps[step]
         with self._threads:
             open_step.expect_needed()
             sums = open_step.runs[run] = open_step.runs.get(run) or self._new_sums(step)
@@ -175,13 +175,13 @@ class ModelPartition:
         return outputs, all(gradients.finite for gradients in sums.values())
 
     def _new_sums(self, step: int) -> _Sums:
-        return {vnode: self._steps[step].weights[vnode].quantized_gradients(step) for vnode in self._trained}
+        return {vnode: self.steps[step].weights[vnode].quantized_gradients(step) for vnode in self._trained}
 
     # --- sums --------------------------------------------------------------------------------------------------
 
     def credit(self, step: int, runs: Sequence[int]) -> None:
         """Adds the gradients of computed microbatches to the step's gradient sum. ``runs`` are the ids of their computations."""
-        open_step = self._steps[step]
+        open_step = self.steps[step]
         open_step.sum = open_step.sum or self._new_sums(step)
         for run in runs if self._trained else ():
             for vnode, gradients in open_step.runs.pop(run).items():
@@ -189,14 +189,24 @@ class ModelPartition:
 
     def drop(self, step: int, runs: Sequence[int], summed: bool) -> None:
         """Discards the gradients of the microbatch computations with the ids ``runs`` and, with ``summed``, the step's gradient sum."""
-        open_step = self._steps[step]
+        open_step = self.steps[step]
         for run in runs:
             open_step.runs.pop(run, None)
         if summed:
             open_step.sum = {}
 
     def read_sum(self, step: int, series: int, first: int, end: int) -> Array:
-        return self._of_sums(self._steps[step].sum, series).between(first, end)
+        return self._of_sums(self.steps[step].sum, series).between(first, end)
+
+    def read_scales(self, step: int, series: int, first: int, end: int) -> Array:
+        """Returns the quantization scale of each element that :meth:`read_sum` returns."""
+        sums = self._new_sums(step)
+        scales = np.concatenate([sums[vnode].scales[spec.name].numpy() for vnode, spec in self._specs])
+        if series:
+            return scales[first:end]
+        rows = [row_count(spec.shape) for _, spec in self._specs]
+        columns = np.repeat([spec.elements // count for (_, spec), count in zip(self._specs, rows, strict=True)], rows)
+        return np.repeat(scales, np.diff(np.cumsum(columns).clip(first, end), prepend=first))
 
     def add_sum(self, step: int, series: int, first: int, values: Array) -> None:
         """Adds a piece of a gradient shard to the total gradient, from element ``first`` on."""
@@ -224,7 +234,7 @@ class ModelPartition:
 
     def squares(self, step: int, finite: bool) -> dict[VNodeId, float]:
         """Closes the step and returns each VNode's squared gradient norm. ``finite``: whether all added sums were finite."""
-        del self._steps[step]
+        del self.steps[step]
         for total in self._totals(step).values():
             total.finite &= finite
         return {vnode: self._states[vnode].grad_square(step) for vnode in self._trained}
@@ -242,7 +252,7 @@ class ModelPartition:
         self._staged[series] = [*(self._staged[series] if first else ()), values]
 
     def apply(self, step: int) -> None:
-        del self._steps[step]
+        del self.steps[step]
         staged, self._staged = self._staged, {}
         rows = [row_count(spec.shape) for _, spec in self._specs]
         integers = FlatBuffer(staged.get(0, ())).split([spec.elements for _, spec in self._specs])

@@ -6,7 +6,6 @@ A call or a reply is a :data:`~dcnr.runtime.ports.Parcel`: JSON, and the bytes o
 
 from __future__ import annotations
 
-import json
 import secrets
 import threading
 from collections.abc import Callable
@@ -14,21 +13,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import numpy as np
-import torch
-from torch import Tensor
-
 from dcnr.compute import environment
-from dcnr.compute.backend import DTYPES, NAMES, view
+from dcnr.compute.data_parallel.parcels import packed, unpacked
 from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.whole_model import WholeModel
-from dcnr.compute.state_object import StateObject
 from dcnr.errors import ComputeError, Unreachable
-from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.runtime.ports import Content, MemberCalls, Parcel
+from dcnr.runtime.ports import MemberCalls, Parcel
 from dcnr.session.record import Record
 
 _METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswith("_"))
@@ -65,7 +58,7 @@ class RemotePartition:
 
     def _call(self, method: str, *arguments: Any) -> Any:
         try:
-            return _unpacked(self._calls.call(_packed((self._id, method, arguments))))
+            return unpacked(self._calls.call(packed((self._id, method, arguments))))
         except Unreachable as error:
             raise ComputeError(f"{t.MEMBER_LOST}: {error}") from error
 
@@ -80,20 +73,20 @@ class PartitionServer:
         self._held: tuple[str, ModelPartition] | None = None
 
     def execute(self, task: Parcel) -> Parcel:
-        id, method, arguments = _unpacked(task)
+        id, method, arguments = unpacked(task)
         if method == "open":
             self._open(id, t.unpack(bytes(arguments[0])), arguments[1])
-            return _packed(None)
+            return packed(None)
         held = self._held
         if held is None or held[0] != id:
             raise ComputeError(f"{t.MEMBER_LOST}: it has given up its VNodes")
         if method == "close":
             del held
             self.close()
-            return _packed(None)
+            return packed(None)
         if method not in _METHODS:
             raise ComputeError(f"a pipeline stage has no method {method!r}")
-        return _packed(getattr(held[1], method)(*arguments))
+        return packed(getattr(held[1], method)(*arguments))
 
     def _open(self, id: str, task: t.Open, address: str) -> None:
         self.close()
@@ -115,47 +108,3 @@ class PartitionServer:
 
 def _no_tensor(ref: object) -> memoryview:
     raise AssertionError("the task has no tensors")
-
-
-def _packed(value: Any) -> Parcel:
-    contents: list[Content | memoryview] = []
-
-    def plain(each: Any) -> Any:
-        if isinstance(each, tuple | list):
-            return [plain(item) for item in each]
-        if isinstance(each, dict):
-            return {"items": {key: plain(item) for key, item in each.items()}}
-        if isinstance(each, Tensor):
-            contents.append(view(each))
-            return {"tensor": NAMES[each.dtype], "shape": each.shape}
-        if isinstance(each, np.ndarray):
-            contents.append(each.view(np.uint8).data)
-            return {"array": each.dtype.str}
-        if isinstance(each, bytes | StateObject):
-            contents.append(each)
-            return {}
-        return each
-
-    return json.dumps(plain(value)), contents
-
-
-def _unpacked(parcel: Parcel) -> Any:
-    contents = iter(parcel[1])
-
-    def made(each: Any) -> Any:
-        match each:
-            case list():
-                return tuple(map(made, each))
-            case {"items": items}:
-                return {VNodeId(key): made(item) for key, item in items.items()}
-            case {"tensor": dtype, "shape": shape}:
-                tensor = torch.empty(shape, dtype=DTYPES[dtype])  # Kernels need the alignment of torch.
-                view(tensor)[:] = next(contents)
-                return tensor
-            case {"array": dtype}:
-                return np.frombuffer(next(contents), dtype)
-            case dict():
-                return next(contents)
-        return each
-
-    return made(json.loads(parcel[0]))

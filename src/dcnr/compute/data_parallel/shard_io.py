@@ -21,6 +21,7 @@ from dcnr.compute.data_parallel import shards
 from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.shards import BufferSpec, PartitionedBuffer, ShardLabel, joined, labels
+from dcnr.compute.data_parallel.sum_distance import SumDistance
 from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.quantization import row_count, smallest
 from dcnr.compute.state import is_shared, layout
@@ -105,6 +106,20 @@ class ShardIO:
             total = total or buffers
             del buffers  # Its memory is free for the next one.
         return self._write(label_of(task, tuple(sorted(covered))), total)
+
+    def compare_sums(self, task: t.CompareSums) -> t.Compared:
+        if not len(task.own) == len(task.claimed) == len(task.digests) > 0:
+            raise ComputeError("the sums have different numbers of shards")
+        distance, every = SumDistance(), labels("sum", task.step, len(task.own), task.microbatches)
+        for label, own, claimed, digest in zip(every, task.own, task.claimed, task.digests, strict=True):
+            ours, theirs = self.read_sum(label, own), self.read_sum(label, claimed)
+            if shards.digest(label, theirs) != digest:
+                raise ComputeError(f"object {claimed[:12]} is not what was signed")
+            for series, add in enumerate((distance.add_values, distance.add_squares)):
+                pieces = self._sum[series].ranges(label)
+                scales = joined([part.read_scales(task.step, series, first, end) for part, first, end in pieces])
+                add(ours[series], theirs[series], scales)
+        return t.Compared(distance=distance.in_tolerances(task.loss))
 
     # --- updates and weights -----------------------------------------------------------------------------------
 

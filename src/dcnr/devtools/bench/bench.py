@@ -29,6 +29,7 @@ BENCHMARKS = {
         "failure detection time and traffic, up to 10,000 simulated peers",
     ),
     "tolerance": ("dcnr.devtools.bench.tolerance", "rounding across numeric classes; smallest detected error"),
+    "mixed": ("dcnr.devtools.bench.mixed", "audits of mixed sessions: false accusations, detected errors"),
     "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
     "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),

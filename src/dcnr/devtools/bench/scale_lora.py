@@ -12,6 +12,7 @@ from statistics import fmean
 from typing import Any
 
 from dcnr.devtools.bench import scale_simulated as scenario
+from dcnr.devtools.bench.scale_simulated import TRUSTED_EVERY
 from dcnr.devtools.sim.scale import ScaleSetting
 from dcnr.errors import UsageError
 from dcnr.huggingface import read_definition
@@ -35,7 +36,6 @@ CONFIG: dict[str, Any] = {
 """The shape of Qwen3-0.6B."""
 CONTEXT = 512
 THREAD_GFLOPS = 100.0
-TRUSTED_EVERY = 5
 PNODES, PNODES_MOST = 100, 1000
 BATCHES = {1024: (1400.0, 6), 32: (300.0, 24)}
 """For each number of sequences per step: the goal in tokens per second without audits, and the measured steps per round."""
@@ -54,6 +54,10 @@ def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
         for batch, (goal, steps) in BATCHES.items():
             chosen = setting(definition, min(pnodes, PNODES), batch, trusted_every)
             yield from _figures(chosen, steps, rounds, None if trusted_every or pnodes < PNODES else goal)
+    if pnodes >= PNODES:
+        batch = max(BATCHES)
+        chosen = setting(definition, PNODES, batch, 0)
+        yield from scenario.fleet_figures(f"lora_fleet_{PNODES}", chosen, BATCHES[batch][1], rounds)
     if pnodes >= PNODES_MOST:
         chosen = replace(setting(definition, PNODES_MOST, max(BATCHES), 0), base_cached=True)
         yield from _figures(chosen, STEPS_MOST_PNODES, 1, None)

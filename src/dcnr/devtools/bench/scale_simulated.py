@@ -16,7 +16,7 @@ from dcnr.devtools.sim.cost_model import SUM, UPDATE
 from dcnr.devtools.sim.scale import ScaleResult, ScaleSetting, ScaleWorld
 from dcnr.model import templates
 from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
-from dcnr.session.recipe import Recipe
+from dcnr.session.recipe import MIXED, Recipe
 
 MODEL: dict[str, Any] = {"layers": 12, "dim": 768, "heads": 12, "vocab": 50_304, "context": 1024}
 BATCH = 512
@@ -37,6 +37,9 @@ HEARTBEAT_FACTOR = 20
 PATIENCE_S = 86_400.0
 TOKENS_GOALS = 1400.0, 2500.0
 """Goals in tokens per second, without and with a delay."""
+TRUSTED_EVERY = 5
+PLAN_SHARE = 0.8
+"""Share of the speed that ``dcnr plan`` predicts which a mixed session is to reach without audits."""
 GROWTH_GOAL, CORES_GOAL, BYTES_TOLERANCE = 8.0, 1.0, 0.1
 
 
@@ -61,11 +64,35 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
             "goal": GROWTH_GOAL,
             "holds": value >= GROWTH_GOAL,
         }
+        yield from fleet_figures(f"fleet_{many}", homes(many, BATCH), STEPS[many], rounds)
     few, many = LOCAL_PNODES
     if many <= most:
         slow, fast = (simulate(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
         against = f"{few} simulated PNodes of {LOCAL_GFLOPS:g} GFLOP/s at 1 Gbit/s, {LOCAL_BATCH} rows a step"
         yield figure_of("eight_pnodes_of_two", tokens_per_s(fast) / tokens_per_s(slow), "ratio", against, fast)
+
+
+def fleet_figures(name: str, setting: ScaleSetting, steps: int, rounds: int) -> Iterator[dict[str, Any]]:
+    """Yield the speed of a setting on the machines of :mod:`dcnr.devtools.sim.fleet`: exact and mixed, without audits and, in one
+    round, with them."""
+    tokens = setting.recipe.batch_size * setting.context
+    for trusted_every in (0, TRUSTED_EVERY):
+        for exact in ("best", MIXED):
+            recipe = replace(setting.recipe, exact=exact)
+            chosen = replace(setting, recipe=recipe, mixed_fleet=True, trusted_every=trusted_every)
+            results = simulate(chosen, steps, 1 if trusted_every else rounds)
+            against = f"{described(chosen)}: 70 % x86 of four types, 20 % ARM, 10 % GPUs"
+            label = f"{name}_{'mixed' if recipe.mixed else 'exact'}" + "_audited" * bool(trusted_every)
+            figure = figure_of(label, tokens_per_s(results), "tokens/s", against, results)
+            if trusted_every:
+                figure["against"] += f"; {1 / trusted_every:.0%} of them trusted, the others new at the start"
+                figure["audits_per_step"] = round(fmean(each.audits for each in results) / steps, 1)
+            else:
+                figure["planned"] = round(tokens / planned_step(chosen).step_s, 1)
+            if recipe.mixed and not trusted_every:
+                goal = round(PLAN_SHARE * figure["planned"], 1)
+                figure |= {"goal": goal, "holds": figure["value"] >= goal}
+            yield figure
 
 
 def homes(count: int, batch: int) -> ScaleSetting:
@@ -114,10 +141,11 @@ def tokens_per_s(results: Sequence[ScaleResult]) -> float:
 
 
 def planned_step(setting: ScaleSetting) -> StepEstimate:
-    """Return the step time and traffic that ``dcnr plan`` predicts with all PNodes of the setting."""
+    """Return the step time and traffic that ``dcnr plan`` predicts: with the best number of a mixed fleet's PNodes, and otherwise with all."""
     estimator = step_estimator(setting.problem(), GRADIENT_BITS)
     assert estimator is not None
-    return estimator.step_with(len(setting.gflops), setting.recipe.microbatches)
+    count = setting.recipe.microbatches
+    return estimator.step(count) if setting.mixed_fleet else estimator.step_with(len(setting.gflops), count)
 
 
 def described(setting: ScaleSetting) -> str:

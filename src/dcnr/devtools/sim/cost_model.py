@@ -22,6 +22,8 @@ from dcnr.session.recipe import Recipe
 
 SUM, UPDATE, WEIGHTS, STATE, BASE = "sum", "update", "weights", "state", "base"
 """Kinds of simulated objects: a gradient sum, a weight update, full weights, a VNode's state, and frozen weights of a release."""
+GPU_BATCH = 4
+"""Assumed number of LoRA microbatches that keep a GPU busy."""
 
 
 def kind_of(data: bytes) -> str:
@@ -58,6 +60,18 @@ class CostModelExecutor:
         self._model = sizes
         self._session = SessionId("")
         self._open(-1)
+        self.portable = False
+        """Whether the tasks come from the worker with the portable kernels."""
+        self._gpu_lanes = 0
+        self._on_gpu: set[int] = set()
+        """Steps to which the GPU has contributed."""
+
+    def gpu_seconds(self, task: Any) -> float:
+        """The time that a task needs on the GPU, before :meth:`seconds` on the CPU; 0 = it does not use the GPU."""
+        if not (isinstance(task, t.Microbatch) and task.gpu and self._gpu_lanes):
+            return 0.0
+        costs = self._model.costs
+        return (costs.microbatch_gflop - costs.quantizing_gflop) / self._process.capabilities.accelerator_gflops
 
     def _open(self, step: int) -> None:
         self._waiting: defaultdict[int, set[int]] = defaultdict(set)
@@ -68,14 +82,16 @@ class CostModelExecutor:
         self.step = step
         self._gathered: dict[int, set[int]] = {}
 
-    def seconds(self, task: Any) -> float:
-        """The duration of a task, which has one of the PNode's threads."""
+    def seconds(self, task: Any, gpu: bool = False) -> float:
+        """The duration of a task, which has one of the PNode's threads. ``gpu``: the GPU has done its share."""
         costs, offered = self._model.costs, self._process.capabilities
         match task:
             case t.Microbatch():
-                gflop = costs.microbatch_gflop
+                gflop = costs.quantizing_gflop if gpu else costs.microbatch_gflop
             case t.WriteSum() | t.ApplyUpdate():
                 gflop = costs.coding_gflop
+            case t.CompareSums():
+                gflop = 2 * costs.coding_gflop + costs.quantizing_gflop
             case t.AddSum(slices=slices):
                 gflop = costs.coding_gflop / slices
             case t.AddSlices(slices=slices, parts=parts):
@@ -84,10 +100,10 @@ class CostModelExecutor:
                 gflop = costs.update_gflop + costs.coding_gflop
             case _:
                 gflop = 0.0
-        return gflop * offered.threads / offered.gflops
+        return gflop * offered.threads / (offered.portable_gflops if self.portable else offered.gflops)
 
-    def execute(self, task: Any) -> Any:
-        """Run a task. Raises :class:`KernelError` if the real process would fail."""
+    def execute(self, task: Any, gpu_s: float = 0.0) -> Any:
+        """Run a task; ``gpu_s``: its whole duration, if it has used the GPU. Raises :class:`KernelError` if the real process would fail."""
         costs = self._model.costs
         match task:
             case t.Open(session=session, step=step, weights=weights):
@@ -102,7 +118,20 @@ class CostModelExecutor:
             case t.Microbatch(step=step, microbatch=microbatch):
                 self._expect(step, self._model.delay)
                 self._waiting[step].add(microbatch)
-                return t.MicrobatchDone(losses=self._model.losses, squares=(), finite=True, seconds=self.seconds(task))
+                self._on_gpu |= {step} if gpu_s else set()
+                if task.gpu:  # The first one is the self-test.
+                    self._gpu_lanes = max(2 * (GPU_BATCH if costs.batched else 1), task.threads)
+                return t.MicrobatchDone(
+                    losses=self._model.losses,
+                    squares=(),
+                    finite=True,
+                    seconds=gpu_s or self.seconds(task),
+                    gpu=bool(gpu_s),
+                    gpu_lanes=self._gpu_lanes,
+                )
+            case t.CompareSums():
+                self._read((*task.own, *task.claimed))
+                return t.Compared(distance=0.1)
             case t.Credit(step=step, microbatches=microbatches, dropped=dropped):
                 self._sums[step] |= self._waiting[step].intersection(microbatches)
                 self._waiting[step].difference_update(microbatches, dropped)
@@ -114,7 +143,10 @@ class CostModelExecutor:
                 return t.Credited(missing=())
             case t.WriteSum(step=step, slices=slices):
                 added = tuple(sorted(self._sums.pop(step, ())))
-                written = tuple(self._write_sum(step, index, slices, added) for index in range(slices if added else 0))
+                offered = self._process.capabilities
+                kernels = offered.portable_class if self.portable else offered.contributing_class
+                kernels = self._process.name if step in self._on_gpu else kernels
+                written = tuple(self._write_sum(step, n, slices, added, kernels) for n in range(slices if added else 0))
                 digests = tuple(each.sha256 for each in written) if task.digests else ()
                 return t.Sliced(slices=written, microbatches=added, digests=digests)
             case t.AddSlices(parts=parts):
@@ -173,9 +205,9 @@ class CostModelExecutor:
     def _write_slice(self, text: str, slices: int, whole_bytes: int) -> t.Written:
         return t.Written(sha256=self._write(t.shared(self._session), text), size_bytes=-(-whole_bytes // slices))
 
-    def _write_sum(self, step: int, index: int, slices: int, added: t.Microbatches) -> t.Written:
+    def _write_sum(self, step: int, index: int, slices: int, added: t.Microbatches, kernels: str = "") -> t.Written:
         size_bytes = self._model.costs.sum_bytes(len(added))
-        return self._write_slice(f"{SUM} {step} {index}/{slices} {added}", slices, size_bytes)
+        return self._write_slice(f"{SUM} {step} {index}/{slices} {added} {kernels}", slices, size_bytes)
 
     def _write_slices(self, kind: str, slices: int, whole_bytes: int) -> t.Sliced:
         names = (f"{kind} {self.step} {index}/{slices}" for index in range(slices))

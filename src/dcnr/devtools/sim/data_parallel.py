@@ -1,7 +1,8 @@
 """The simulated data-parallel worker process: runs ``dcnr.pnode.data_parallel.tasks`` with hash chains, and compares with the oracle.
 
 A gradient sum lists the digest of each gradient in it, so that sums can be added in any order, like quantized gradients. Shards ("slices"
-in the tasks) divide the digests among them, and each carries its index.
+in the tasks) divide the digests among them, and each carries its index. On mixed machines, a shard also names the kernels that have computed
+it, which changes its hash and nothing else, as rounding would.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
 from dcnr.pnode.data_parallel import tasks as t
+from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
+from dcnr.protocol.messages import Capabilities
 from dcnr.session.record import Record
 from dcnr.session.shards import SHARDS_MOST
 
@@ -28,6 +31,7 @@ Home = dict[tuple[SessionId, Sha256], bytes]
 Gradients = dict[int, Mapping[str, Digest]]
 """Gradient digests by microbatch, then by the VNode that uses a weight."""
 _EARLIER: Final = "earlier "
+_WRONG_DISTANCE: Final = 20.0
 _NAME: Final = "slice {2} of {3} of the {0} of step {1}"
 
 
@@ -36,6 +40,7 @@ class _StepGradients:
     weights: Mapping[VNodeId, Digest]
     waiting: Gradients = field(default_factory=dict)
     credited: set[int] = field(default_factory=set)
+    from_gpu: set[int] = field(default_factory=set)
     sum: Gradients = field(default_factory=dict)
     gathered: list[Gradients] = field(default_factory=list)
     """The gradients of one step that a simulated updater has added up so far, by shard."""
@@ -70,6 +75,15 @@ class ModelExecutor:
         self._weights: dict[VNodeId, Digest] = {}
         self._steps: dict[int, _StepGradients] = {}
         """Weights and gradients of each step that this simulated worker can compute now: the next one and, with a delay, the one after it."""
+        self._kernels = self._gpu = ""
+        self._gpu_runs = 0
+
+    def use_kernels(self, offered: Capabilities, worker: int) -> None:
+        """Computes from now on as the worker with this index does on a PNode of :func:`~dcnr.devtools.sim.scenario.with_mixed_machines`.
+        A GPU whose name is a number fails after so many microbatches of a session."""
+        if offered.libraries:
+            self._kernels = offered.portable_class if worker == PORTABLE_WORKER else offered.contributing_class
+            self._gpu, self._gpu_runs = offered.accelerator, 0
 
     def execute(self, task: Any) -> Any:
         """Run a task. Raises :class:`KernelError` if the real process would fail, and :class:`Violation` for a violated invariant."""
@@ -100,6 +114,8 @@ class ModelExecutor:
                 return self._write_sum(task)
             case t.AddSlices():
                 return self._add_slices(task)
+            case t.CompareSums():
+                return self._compare(task)
             case t.AddSum():
                 return self._add(task)
             case t.UpdateModel():
@@ -123,10 +139,10 @@ class ModelExecutor:
 
     # --- objects --------------------------------------------------------------------------------------------
 
-    def _write(self, name: tuple[str, int, int, int], content: Any) -> t.Written:
+    def _write(self, name: tuple[str, int, int, int], content: Any, kernels: str = "") -> t.Written:
         """Write a shard to the PNode's home. ``name`` is (kind, step, shard index, number of shards)."""
         assert 0 <= name[2] < name[3] <= SHARDS_MOST, name
-        data = json_bytes({"name": name, "content": content})
+        data = json_bytes({"name": name, "content": content} | ({"kernels": kernels} if kernels else {}))
         sha256 = Sha256(hashlib.sha256(data).hexdigest())
         self._snapshots[t.shared(self.session), sha256] = data
         return t.Written(sha256=sha256, size_bytes=len(data))
@@ -219,9 +235,22 @@ class ModelExecutor:
             gradients = {
                 use: NAN if change is Tampering.NAN else digest(change.name, value) for use, value in gradients.items()
             }
+        self._gpu_runs += task.gpu and bool(self._gpu)
+        failed = bool(task.gpu_failure) or (self._gpu.isdecimal() and self._gpu_runs > int(self._gpu))
+        gpu = task.gpu and self._gpu_runs > 1 and not failed  # The CPU computes the first one, for the self-test.
+        if task.microbatch not in current.waiting and task.microbatch not in current.credited:
+            current.from_gpu = current.from_gpu - {task.microbatch} | ({task.microbatch} if gpu else set())
         current.waiting[task.microbatch] = gradients
         finite = not any(NAN in value for value in gradients.values())
-        return t.MicrobatchDone(losses=losses, squares=(), finite=finite, seconds=0.01)
+        return t.MicrobatchDone(
+            losses=losses,
+            squares=(),
+            finite=finite,
+            seconds=0.01,
+            gpu=gpu,
+            gpu_lanes=2 * bool(self._gpu_runs and not failed),
+            gpu_failure="injected failure" * failed,
+        )
 
     def _credit(self, task: t.Credit) -> t.Credited:
         current = self._expect(task.step)
@@ -241,11 +270,22 @@ class ModelExecutor:
             [(number, _slice(gradients, index, task.slices)) for number, gradients in by_microbatch.items()]
             for index in range(task.slices if by_microbatch else 0)
         ]
-        digests = tuple(map(_digest, contents)) if task.digests else ()
+        kernels = self._kernels if current.from_gpu.isdisjoint(by_microbatch) else self._gpu
+        digests = tuple(_signed({"content": each, "kernels": kernels}) for each in contents) if task.digests else ()
         if self._misbehave and KINDS[self._misbehave].change is Tampering.CORRUPT:
             contents = [[(number, dict.fromkeys(each, "corrupt")) for number, each in content] for content in contents]
-        slices = (self._write(("sum", task.step, index, task.slices), each) for index, each in enumerate(contents))
+        slices = (
+            self._write(("sum", task.step, index, task.slices), each, kernels) for index, each in enumerate(contents)
+        )
         return t.Sliced(slices=tuple(slices), microbatches=tuple(by_microbatch), digests=digests)
+
+    def _compare(self, task: t.CompareSums) -> t.Compared:
+        self._expect(task.step)
+        own, claimed = ([self._read(t.shared(self.session), each) for each in one] for one in (task.own, task.claimed))
+        if tuple(map(_signed, claimed)) != task.digests:
+            raise KernelError("it is not what was signed")
+        same = [each["content"] for each in own] == [each["content"] for each in claimed]
+        return t.Compared(distance=0.1 if same else _WRONG_DISTANCE)
 
     def _include(
         self, total: Gradients, task: t.AddSum | t.AddSlices, sha256: Sha256, microbatches: t.Microbatches
@@ -264,10 +304,10 @@ class ModelExecutor:
         total: Gradients = {}
         for number, ((sha256, microbatches), signed) in enumerate(zip_longest(task.parts, task.digests)):
             try:
-                content = self._read(t.shared(self.session), sha256)["content"]
+                shard = self._read(t.shared(self.session), sha256)
             except KernelError as error:
                 return t.Unusable(part=number, reason=str(error))
-            if signed and _digest(content) != signed:
+            if signed and _signed(shard) != signed:
                 return t.Unusable(part=number, reason="it is not what was signed")
             self._include(total, task, sha256, microbatches)
         return self._write(("sum", task.step, task.slice, task.slices), sorted(total.items()))
@@ -316,6 +356,11 @@ def _version(step: int, weights: Mapping[VNodeId, Digest]) -> str:
 
 def _digest(content: Any) -> Sha256:
     return Sha256(hashlib.sha256(json_bytes(content)).hexdigest())
+
+
+def _signed(shard: Mapping[str, Any]) -> Sha256:
+    """Returns the digest of a gradient shard that its contributor signs."""
+    return _digest([shard["content"], shard["kernels"]] if shard.get("kernels") else shard["content"])
 
 
 def _slice(digests: Mapping[Any, Digest], index: int, slices: int) -> dict[Any, Digest]:

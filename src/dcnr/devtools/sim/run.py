@@ -40,6 +40,7 @@ SETTLE_US = 25_000_000
 CALM_US = 6_000_000
 """Minimum time for which the simulation keeps running after the sessions' end and the last fault: longer than a lease."""
 
+PORTABLE_CLASS = "f" * 64
 SOLVED_MOST = 1000
 """Size limit of the cache of solved placement problems."""
 
@@ -405,6 +406,15 @@ def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, mem
     capabilities = capabilities_of(name, _class(plan, number), memory_bytes, plan.speeds[number])
     if plan.recipe.gradient_bits:
         capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
+    if plan.machines:
+        portable, gpu = plan.machines[number]
+        capabilities = replace(
+            capabilities,
+            libraries=("simulated",),
+            portable_class=PORTABLE_CLASS * portable,
+            portable_gflops=capabilities.gflops / (1 + number % 2),
+            accelerator=gpu,
+        )
 
     def build(start: StartArguments) -> Any:
         return machines.pnode(

@@ -16,7 +16,7 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import LIMITS, Limits
-from dcnr.devtools.sim import community, releases
+from dcnr.devtools.sim import community, fleet, releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
 from dcnr.devtools.sim.cost_model import BASE, CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Driver
@@ -30,10 +30,11 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.orchestrator.placement.data_parallel import costs_of
+from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
 from dcnr.orchestrator.placement.problem import Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.data_parallel import tasks as t
+from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import manifest_key
@@ -85,6 +86,8 @@ class ScaleSetting:
     """In a community with audits, one of so many PNodes is trusted, evenly spread over ``gflops``; 0 = no community."""
     base_cached: bool = False
     """Whether the first PNodes have the base model of LoRA from an earlier session. Those that replace them download it."""
+    mixed_fleet: bool = False
+    """Whether the PNodes are those of :mod:`dcnr.devtools.sim.fleet`, instead of all of one numeric class."""
     heartbeat_factor: int = 1
     """Factor by which the heartbeat interval is stretched, because heartbeats would be most of the events. That changes no step as long as
     PNodes close their links when they leave. The orchestrator's time for them is multiplied by it."""
@@ -93,26 +96,44 @@ class ScaleSetting:
     def limits(self) -> Limits:
         return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED})
 
-    def capabilities(self, name: str, gflops: float) -> m.Capabilities:
-        """Return a PNode's capabilities. The upload limit stands in for the bandwidth that real I/O code measures."""
-        return replace(
+    def is_trusted(self, number: int) -> bool:
+        """Whether an operator certifies the PNode ``number``."""
+        return self.trusted_every > 0 and number % self.trusted_every == self.trusted_every // 2
+
+    def admitted(self) -> int:
+        """Return the number of PNodes that offer a numeric class which the session admits."""
+        problem = self.problem()
+        if self.trusted_every:
+            pnodes = (
+                replace(one, trusted=self.is_trusted(n), operator="operator" * self.is_trusted(n))
+                for n, one in enumerate(problem.candidates)
+            )
+            problem = replace(problem, candidates=tuple(pnodes))
+        estimator = step_estimator(problem, self.recipe.gradient_bits, untrusted=True)
+        return len(self.gflops if estimator is None or not self.mixed_fleet else estimator.threads)
+
+    def capabilities(self, name: str, number: int) -> m.Capabilities:
+        """Return the capabilities of the PNode ``number``. The upload limit stands in for the bandwidth that real I/O code measures."""
+        gflops = self.gflops[number]
+        offered = replace(
             capabilities_of(name, _CLASS, MEMORY_BYTES, 1.0),
             gflops=gflops,
             threads=max(math.ceil(gflops / self.thread_gflops), 1),
             contributing_class=_CLASS,
             upload_limit_bytes_per_s=self.line.up_bytes_per_s,
         )
+        return fleet.in_fleet(offered, number) if self.mixed_fleet else offered
 
     def problem(self) -> Problem:
         """Return the placement problem that ``dcnr plan`` would solve for this setting."""
         candidates = (
             candidate(
                 peer_id(number),
-                self.capabilities(f"pnode-{number}", gflops),
+                self.capabilities(f"pnode-{number}", number - 1),
                 MEMORY_BYTES,
                 upload_bytes_per_s=self.line.up_bytes_per_s,
             )
-            for number, gflops in enumerate(self.gflops, 1)
+            for number in range(1, len(self.gflops) + 1)
         )
         network = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
         return training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
@@ -162,6 +183,10 @@ class _Worker:
     executor: CostModelExecutor
     microbatches: _Queue
     others: _Queue
+    gpu_free_us: int = 0
+    """Time at which the GPU will have computed the microbatches that it has got."""
+    on_gpu_us: dict[int, int] = field(default_factory=dict)
+    """Arrival time of each task that uses the GPU."""
 
 
 @dataclass(slots=True)
@@ -219,17 +244,16 @@ class ScaleWorld(Driver):
         self._founder_bytes = self._certified = 0
         self._orchestrator_s = 0.0
         self._arming = False
-        self._orchestrator = self._add("orchestrator", 0.0, SERVER, self._build_orchestrator)
+        self._orchestrator = self._add("orchestrator", 0, SERVER, self._build_orchestrator)
 
     def measure(self, steps: int, patience_s: float) -> ScaleResult:
         """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
         self.start(self._orchestrator)
-        every = self._setting.trusted_every
-        for number, gflops in enumerate(self._setting.gflops):
-            trusted = every > 0 and number % every == every // 2
-            self.after(self.random.randrange(_JOINING_US), partial(self._join, gflops, trusted))
+        admitted = self._setting.admitted()
+        for number in range(len(self._setting.gflops)):
+            self.after(self.random.randrange(_JOINING_US), partial(self._join, number))
         self.after(2 * _JOINING_US, self._train)
-        while not self._done_us or len(self._opened_us) < len(self._setting.gflops):
+        while not self._done_us or len(self._opened_us) < admitted:
             self._run_to(len(self._done_us) + 1, patience_s)
         first = len(self._done_us)
         self._orchestrator_s, self._sent, self._counts = 0.0, Counter(), Counter()
@@ -245,7 +269,7 @@ class ScaleWorld(Driver):
             orchestrator_cores=self._orchestrator_s / seconds,
             lost=self._counts["lost"],
             placements=self._counts["placements"],
-            base_s=(sorted(self._opened_us.values())[len(setting.gflops) - 1] - 2 * _JOINING_US) / 1e6,
+            base_s=(sorted(self._opened_us.values())[admitted - 1] - 2 * _JOINING_US) / 1e6,
             founder_bytes=self._founder_bytes,
             audits=self._counts["audited"],
         )
@@ -278,14 +302,14 @@ class ScaleWorld(Driver):
 
     # --- processes -----------------------------------------------------------------------------------------
 
-    def _add(self, role: str, gflops: float, line: Bandwidth, build: Callable[[StartArguments], Any]) -> Process:
+    def _add(self, role: str, number: int, line: Bandwidth, build: Callable[[StartArguments], Any]) -> Process:
         name = f"{role}-{len(self.processes)}"
         process = Process(
             name=name,
             role=role,
             peer=peer_id(self.random.getrandbits(128)),
             address=f"{name}:50051",
-            capabilities=self._setting.capabilities(name, gflops),
+            capabilities=self._setting.capabilities(name, number),
             build=build,
             speed=1.0,
             local=False,
@@ -317,14 +341,14 @@ class ScaleWorld(Driver):
             **(community.member(start) if self._setting.trusted_every else {}),
         )
 
-    def _join(self, gflops: float, trusted: bool) -> None:
-        process = self._add("pnode", gflops, self._setting.line, self._build_pnode)
+    def _join(self, number: int) -> None:
+        process = self._add("pnode", number, self._setting.line, self._build_pnode)
         if self._setting.trusted_every:
             self.store.objects |= community.members([process.peer])
         if self._setting.base_cached and self.now_us <= _JOINING_US:
             base = (data for data in self.store.objects.values() if data.startswith(BASE.encode()))
             process.weights |= {Sha256(hashlib.sha256(data).hexdigest()): data for data in base}
-        if trusted:
+        if self._setting.is_trusted(number):
             self._certified += 1
             self.store.objects |= community.certificates([process.peer], self._certified)
         self.start(process)
@@ -332,7 +356,7 @@ class ScaleWorld(Driver):
         def leave() -> None:
             self._counts["lost"] += 1
             self.stop(process, "it leaves")
-            self._join(gflops, trusted)
+            self._join(number)
 
         if self._setting.stay_s:
             self.after(round(1e6 * self.random.expovariate(1 / self._setting.stay_s)), leave)
@@ -414,11 +438,17 @@ class ScaleWorld(Driver):
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
         match effect:
-            case e.Compute(worker=1, what=what):
+            case e.Compute(worker=index) if index:
                 worker = self._workers[process.name]
-                queue = worker.microbatches if isinstance(what, t.Microbatch) else worker.others
-                queue.waiting.append(effect)
-                self._begin(process, worker, queue)
+                worker.executor.portable = index == PORTABLE_WORKER
+                if gpu_s := worker.executor.gpu_seconds(effect.what):
+                    worker.on_gpu_us[effect.task] = self.now_us
+                    worker.gpu_free_us = max(worker.gpu_free_us, self.now_us) + round(1e6 * gpu_s)
+                    self.after(
+                        worker.gpu_free_us - self.now_us, partial(self._enqueue, process, worker, effect), process
+                    )
+                else:
+                    self._enqueue(process, worker, effect)
             case e.Emit(kind="audited"):
                 self._counts["audited"] += 1
             case e.Persist(key=key):
@@ -427,6 +457,11 @@ class ScaleWorld(Driver):
                 pass
             case _:
                 super()._perform(process, effect)
+
+    def _enqueue(self, process: Process, worker: _Worker, task: e.Compute) -> None:
+        queue = worker.microbatches if isinstance(task.what, t.Microbatch) else worker.others
+        queue.waiting.append(task)
+        self._begin(process, worker, queue)
 
     def _begin(self, process: Process, worker: _Worker, queue: _Queue) -> None:
         """Start waiting tasks on the queue's free threads."""
@@ -448,7 +483,8 @@ class ScaleWorld(Driver):
                 )
             if isinstance(task.what, t.UpdateModel):
                 self._times.setdefault(task.what.step, _StepTimes()).gathered_us = self.now_us
-            self.after(1 + round(1e6 * worker.executor.seconds(task.what)), partial(finish, task), process)
+            seconds = worker.executor.seconds(task.what, task.task in worker.on_gpu_us)
+            self.after(1 + round(1e6 * seconds), partial(finish, task), process)
 
     def _abort(self, process: Process, worker: _Worker, last: float) -> None:
         """Fail the microbatches of the steps up to ``last``, because the weights change."""
@@ -462,7 +498,9 @@ class ScaleWorld(Driver):
 
     def _execute(self, process: Process, worker: _Worker, compute: e.Compute) -> e.Event:
         try:
-            result = worker.executor.execute(compute.what)
+            result = worker.executor.execute(
+                compute.what, (self.now_us - worker.on_gpu_us.pop(compute.task, self.now_us)) / 1e6
+            )
         except KernelError as error:
             return e.ComputeFailed(task=compute.task, reason=str(error))
         match compute.what:

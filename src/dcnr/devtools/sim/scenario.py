@@ -16,7 +16,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
-from dcnr.session.recipe import Recipe
+from dcnr.session.recipe import MIXED, Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +80,8 @@ class Scenario:
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
     """Number of inference requests for another model, which the same PNodes serve."""
+    machines: tuple[tuple[bool, str], ...] = ()
+    """For each PNode of :func:`with_mixed_machines`: whether it offers the portable class, and the name of its GPU ('' = none)."""
     liars: tuple[tuple[int, str], ...] = ()
     """Index and kind (:data:`dcnr.pnode.audit.misbehaving.KINDS`) of each PNode that misbehaves on purpose. No seed has any by itself.
     Values that differ from the oracle's are then no violation, but counted (``wrong`` in the stats)."""
@@ -128,6 +130,19 @@ def with_contributor_faults(plan: Scenario) -> Scenario:
     )
 
 
+def with_mixed_machines(plan: Scenario) -> Scenario:
+    """Return the scenario of :func:`with_contributor_faults` on three CPU types, most with the portable class and some with a GPU, which
+    may fail. Half of them are communities, and two thirds have mixed sessions."""
+    draw = random.Random(f"machines {plan.recipe.seed}")
+    plan = with_contributor_faults(replace(plan, community=draw.random() < 0.5, classes=3, memory_share=0.0))
+    exact = draw.choice(("best", MIXED, MIXED))
+    return replace(
+        plan,
+        recipe=replace(plan.recipe, exact=exact),
+        machines=tuple((draw.random() < 0.7, draw.choice(("", "", "", "GPU", "5"))) for _ in range(plan.pnodes)),
+    )
+
+
 def with_lora(plan: Scenario) -> Scenario:
     """Return the scenario with sessions that train LoRA adapters on the frozen weights of releases."""
     lora = LoRA(rank=2)
@@ -162,6 +177,8 @@ class Only:
     """Upper limit on the number of inference requests in a reduced simulator run."""
     contributors: int | None = None
     """Switch of a simulator run: 1 selects the data-parallel variant of the scenario, :func:`with_contributor_faults`."""
+    mixed: int | None = None
+    """Switch of a simulator run: 1 selects the variant with several CPU types and GPUs, :func:`with_mixed_machines`."""
     lora: int | None = None
     """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`."""
 
@@ -191,7 +208,7 @@ class Only:
 
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
-        plan = with_contributor_faults(plan) if self.contributors else plan
+        plan = with_mixed_machines(plan) if self.mixed else with_contributor_faults(plan) if self.contributors else plan
         plan = with_lora(plan) if self.lora else plan
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults

@@ -476,6 +476,7 @@ class DataService:
 
         async def serve(service: Process) -> Any:
             data = process.snapshots.get((session, sha256)) or process.weights.get(sha256)
+            data = data or process.guarded.get((session, sha256))
             for retained in process.retained.get(session, {}).values():
                 if sha256 in retained:  # A tensor is a digest here.
                     data = str(retained[sha256]).encode()

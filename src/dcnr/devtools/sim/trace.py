@@ -15,6 +15,7 @@ _LEFT_OUT = frozenset(
     {"session", "data", "definition", "record", "token", "neighbours", "placement", "network", "recipe", "problem"}
     | {"relay", "reasons"}
     | {"contributed", "data_parallel", "shelf_token", "contributing_class", "member_bytes", "member_threads", "shares"}
+    | {"portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes"}
 )
 _LONG = 60
 

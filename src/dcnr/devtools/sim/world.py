@@ -187,7 +187,9 @@ class World(Driver):
         self.checker.effect(process, effect)
         self.on_effect(process, effect)
         match effect:
-            case e.Compute(task=task, what=what, worker=1):
+            case e.Compute(task=task, what=what, worker=worker) if worker:
+                if isinstance(what, tasks.Open) and process.model is not None:
+                    process.model.use_kernels(process.capabilities, worker)
                 self._run_model(process, task, what)
             case e.Compute(task=task, what=what):
                 for handle in self._executor(process).handles(what):

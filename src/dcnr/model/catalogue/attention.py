@@ -161,7 +161,7 @@ def _attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> T
     )
     causal, mask = flag(settings, "causal"), None
     if settings["window"] is not None:
-        causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal)
+        causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal).to(q.device)
     mixed = lib.functional.scaled_dot_product_attention(
         q, k, v, attn_mask=mask, is_causal=causal, scale=number(settings, "scale"), enable_gqa=kv_heads != heads
     )
@@ -300,7 +300,7 @@ def _mask(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
         hidden |= lib.fixed_pattern(integer(settings, "seed"), length, rate) & ~lib.torch.eye(
             length, dtype=hidden.dtype
         )
-    return (x.masked_fill(hidden, number(settings, "mask_val")),)
+    return (x.masked_fill(hidden.to(x.device), number(settings, "mask_val")),)
 
 
 MASK_MOST = {"float32": 3.4028234663852886e38, "bf16": 3.3895313892515355e38}

@@ -143,7 +143,7 @@ def _head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensor
     ranks = lib.torch.empty(call.target.numel(), dtype=lib.torch.int64) if call.ranked else None
     valid = max(call.valid, 1)
     # The gradient that backward will pass through the division below.
-    gradient = lib.torch.full((), call.gradient, dtype=inputs[0].dtype) / valid if call.gradient else None
+    gradient = inputs[0].new_full((), call.gradient) / valid if call.gradient else None
     total = lib.head_cross_entropy(
         inputs[0].reshape(-1, inputs[0].shape[-1]),
         weights["weight"],

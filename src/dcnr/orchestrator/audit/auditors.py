@@ -35,7 +35,7 @@ class AuditorQuery:
     """Numeric class of the audited PNode."""
     draw: Draw
     excluded: Sequence[PeerId]
-    """PNodes that may not audit, nor may others of their operators: first the audited one, then those that have computed the same."""
+    """PNodes that may not audit, nor may others of their operators unless there is only one: first the audited one, then those that have computed the same."""
     trusted: bool
     """Whether to prefer a trusted PNode as the auditor, because two untrusted ones may belong to the same person."""
     decides: bool = False
@@ -152,6 +152,9 @@ class Auditors:
         """The PNodes that could compute an audit, whether or not they are busy."""
         nodes, audited = self._effects.nodes, query.excluded[0]
         operators = {nodes[peer].operator for peer in query.excluded if peer in nodes} - {""}
+        # Machines of the only operator check each other: that cannot find a lie, but faulty hardware.
+        if len({node.operator for node in nodes.values() if node.available} - {""} | operators) == 1:
+            operators = set()
         return [
             peer
             for peer, node in nodes.items()

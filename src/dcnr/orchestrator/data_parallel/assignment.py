@@ -57,6 +57,11 @@ class Workload:
         return self.sums.get(self.sum) or PartialSum()
 
     @property
+    def given(self) -> int:
+        """Number of microbatches in the contributor's sums, except those for audits."""
+        return sum(len(each.given) for each in self.sums.values() if not each.audit)
+
+    @property
     def idle(self) -> bool:
         return not self.unfinished() and not self.repeated
 

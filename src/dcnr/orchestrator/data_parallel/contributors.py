@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dcnr.config import TORCH_CPU_INDEX
 from dcnr.ids import Instance, PeerId
 from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
+from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software
-from dcnr.orchestrator.session.views import TrainingView
+from dcnr.orchestrator.session.views import SessionView, TrainingView
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
+
+_FAILURE_CHARACTERS = 200
 
 
 @dataclass(slots=True, kw_only=True)
@@ -19,6 +23,13 @@ class Contributor:
     """Per-contributor state that is kept across steps."""
 
     throughput: Throughput = field(default_factory=Throughput)
+    """The speed of the contributor's CPU, which also computes its audits."""
+    gpu: Throughput | None = None
+    """The speed of the contributor's GPU, while that computes its microbatches."""
+    gpu_failure: str = ""
+    """Why the contributor's CPU has taken over from its GPU; '' = it has not."""
+    numeric_class: str = ""
+    """The numeric class in which the contributor was invited to compute."""
     ready: bool = False
     """Whether the contributor has accepted the invitation for the session's newest placement."""
     refusal: str = ""
@@ -38,23 +49,73 @@ class Contributor:
     def computes(self) -> bool:
         return self.ready and not self.refusal
 
+    @property
+    def speed(self) -> Throughput:
+        """The speed with which the contributor computes its own microbatches."""
+        return self.gpu or self.throughput
+
+    def report_gpu(self, lanes: int, failure: str) -> None:
+        """Records how many microbatches in flight keep the contributor's GPU busy; 0 = its CPU computes, after a ``failure`` or not."""
+        self.gpu_failure, cpu = failure[:_FAILURE_CHARACTERS], self.throughput
+        if lanes <= 0:
+            cpu.progress_at, self.gpu = self.speed.progress_at, None
+            return
+        # Until it is measured, each lane counts as a thread of the CPU. A slower guess would get no microbatch of a small batch.
+        gpu = self.gpu = self.gpu or Throughput(gpu=True, upload_s=cpu.upload_s, progress_at=cpu.progress_at)
+        gpu.threads, gpu.gflops = lanes, cpu.gflops
+
+
+def class_of(session: TrainingView, node: Node, before: str = "") -> str:
+    """The numeric class in which a PNode contributes to a session; '' = it offers none that the session admits. It keeps the class that it
+    had ``before`` if it may, because a change ends its worker process."""
+    mixed = session.recipe.mixed and node.descriptor.peer not in session.state.updaters
+    if mixed and before in offered_classes(node.capabilities):
+        return before
+    return contributor_class(node.capabilities, updaters_class(session), mixed=mixed)
+
+
+def updaters_class(session: SessionView) -> str:
+    return next(iter(session.state.placement.values())).numeric_class
+
 
 def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     """The reason why a PNode cannot contribute to a session; '' = it can."""
     offered = node.capabilities
-    numeric_class = next(iter(session.state.placement.values())).numeric_class
     if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
     if peer in session.excluded:
         return EXCLUDED
-    if not offered.contributing_class:
+    if not offered.contributing_class and not offered.portable_class:
         return "it cannot compute complete models, or is too old"
-    if offered.contributing_class != numeric_class:
-        return f"its bits would differ: its numeric class is {offered.contributing_class[:8]}, that of the session {numeric_class[:8]}"
-    return missing_software(session, node)
+    return missing_software(session, node) if class_of(session, node) else _other_class(session, offered)
 
 
-def invitation(session: TrainingView, peer: PeerId) -> m.Contribute:
+def _other_class(session: TrainingView, offered: m.Capabilities) -> str:
+    """Tells a volunteer that the PNode has another numeric class than the session, and which libraries may give it the same."""
+    numeric_class, nodes = updaters_class(session), session.effects.nodes
+    updaters = [nodes[peer].capabilities for peer in session.state.updaters if peer in nodes]
+    portable = any(each.portable_class == numeric_class for each in updaters)
+    own = (offered.portable_class if portable else "") or offered.contributing_class
+    text = f"its bits would differ: its numeric class is {own[:8]}, that of the session {numeric_class[:8]}"
+    needed = [each for one in updaters[:1] for each in one.libraries[:2] if _is_requirement(each)]
+    needed = [each for each in needed if each not in offered.libraries]
+    if portable and not offered.libraries:
+        text += "; upgrade DCNR, which then offers the session's portable kernels"
+    elif portable and offered.portable_class and needed:
+        # Without the index, pip installs the CUDA build.
+        index = {"torch": "" if offered.accelerator else f" --index-url {TORCH_CPU_INDEX}"}
+        commands = (f"`pip install {each}{index.get(each.partition('==')[0], '')}`" for each in needed)
+        text += f"; install the session's versions with {' and '.join(commands)}"
+    return f"{text}; a session with --exact mixed would admit it"
+
+
+def _is_requirement(text: str) -> bool:
+    """Whether another PNode's text is a version of torch or numpy, and so is safe to show in a command."""
+    name, _, version = text.partition("==")
+    return name in ("torch", "numpy") and len(text) < 32 and text.isascii() and version.replace(".", "").isalnum()
+
+
+def invitation(session: TrainingView, peer: PeerId, numeric_class: str) -> m.Contribute:
     """The request to a PNode to contribute. It answers with the weights and sums that it has."""
     state, frozen = session.state, session.commits.frozen()
     token = session.effects.token(f"objects/{session.id}/read") if frozen else ""
@@ -68,6 +129,7 @@ def invitation(session: TrainingView, peer: PeerId) -> m.Contribute:
         updates=peer in state.updaters,
         token=session.peer_snapshots.token,
         authority=state.authority,
+        numeric_class=numeric_class,
         model_name=session.effects.model_name(session.record),
         frozen=tuple(
             m.StateRef(vnode=v, sha256=each.sha256, size_bytes=each.size_bytes, token=token)

@@ -9,12 +9,13 @@ import heapq
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
+from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.protocol.messages import Capabilities
 
 CHUNK_SHARE = 0.5
@@ -44,6 +45,8 @@ class Throughput:
     """Seconds that the contributor needs to upload one gradient sum; 0 = unknown."""
     progress_at: Instant = Instant(0.0)
     """The time at which the contributor last finished a microbatch, or got work while idle. Its lateness is measured from there."""
+    gpu: bool = False
+    """Whether this is the speed of a GPU, whose ``threads`` are the microbatches in flight."""
 
     def measured(self, seconds: float, now: Instant) -> None:
         seconds = (
@@ -78,14 +81,17 @@ class Throughput:
         return self.left_s(count, now) < -self.microbatch_s
 
 
-def thread_gflops(offered: Capabilities) -> float:
-    """The speed that a PNode announces for each of its threads; 1 if that cannot be true."""
-    return offered.gflops / offered.threads if 1e-6 < offered.gflops < 1e9 and offered.threads > 0 else 1.0
+def thread_gflops(offered: Capabilities, numeric_class: str) -> float:
+    """The speed that a PNode announces for each of its threads in a numeric class; 1 if that cannot be true."""
+    gflops = offered_classes(offered)[numeric_class]
+    return gflops / offered.threads if 1e-6 < gflops < 1e9 and offered.threads > 0 else 1.0
 
 
 def _expect(speeds: Collection[Throughput]) -> None:
     """Derive each contributor's expected time per microbatch from its announced speed, and from what was measured on the others."""
-    works = [each.seconds * each.gflops for each in speeds if each.seconds] or [each.gflops for each in speeds]
+    works = [each.seconds * each.gflops for each in speeds if each.seconds and not each.gpu] or [
+        each.gflops for each in speeds
+    ]
     gflop = sorted(works)[len(works) // 2]
     for speed in speeds:
         speed.expected_s = min(max(gflop / speed.gflops, MICROBATCH_SECONDS[0]), MICROBATCH_SECONDS[1])
@@ -93,14 +99,21 @@ def _expect(speeds: Collection[Throughput]) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """A cap on the microbatches of a step that ``peers`` get together. These contributors never compute speculatively."""
+    """A cap on the microbatches of a step that ``peers`` get together, and on those of ``single`` contributors. None of them computes
+    speculatively."""
 
     peers: Collection[PeerId] = ()
     most: int = 0
+    single: Mapping[PeerId, int] = field(default_factory=dict)
 
     def left(self, assignment: MicrobatchAssignment) -> int:
-        shares = (share for peer in self.peers for share in assignment.workloads[peer].sums.values())
-        return self.most - sum(len(share.given) for share in shares if not share.audit)
+        return self.most - sum(assignment.workloads[peer].given for peer in self.peers)
+
+    def left_for(self, assignment: MicrobatchAssignment, peer: PeerId) -> int:
+        return self.single[peer] - assignment.workloads[peer].given if peer in self.single else assignment.count
+
+    def limits(self, peer: PeerId) -> bool:
+        return peer in self.peers or peer in self.single
 
 
 def assign_microbatches(
@@ -119,6 +132,7 @@ def assign_microbatches(
         _expect(speeds.values())
     left = quota.left(assignment)
     able = {peer for peer in able if not assignment.workloads[peer].auditing and (left > 0 or peer not in quota.peers)}
+    able -= {peer for peer in quota.single if quota.left_for(assignment, peer) <= 0}
     if assignment.waiting:
         _give(
             assignment,
@@ -133,7 +147,7 @@ def assign_microbatches(
         if idle := [
             peer
             for peer, workload in assignment.workloads.items()
-            if workload.idle and peer in able and peer not in quota.peers and peer not in busy
+            if workload.idle and peer in able and not quota.limits(peer) and peer not in busy
         ]:
             _repeat(assignment, idle, speeds, now)
     for peer, workload in assignment.workloads.items():
@@ -168,11 +182,15 @@ def _give(
         if not count or not speeds[peer].overdue(count, now)
     }
     shares, left = _shares(assignment, speeds, prompt, now), quota.left(assignment)
+    # Those that are late may only be waiting for the weights, and would then find the microbatches gone.
+    chunk_share = CHUNK_SHARE * sum(speeds[peer].rate for peer in prompt) / rate
     for peer in filter(shares.__contains__, hungry):
         speed, share = speeds[peer], shares[peer]
         if not unfinished[peer]:
             speed.progress_at = now
-        count = min(share, hungry[peer], max(speed.threads, math.ceil(CHUNK_SHARE * share)))
+        count = min(
+            share, hungry[peer], quota.left_for(assignment, peer), max(speed.threads, math.ceil(chunk_share * share))
+        )
         if peer in quota.peers:
             count = min(count, left)
             left -= count

@@ -132,8 +132,10 @@ class TreeReduction:
     ) -> None:
         """Add a contributor's complete sum to the reduction. With ``digests``, the sum is untrusted, and a reducer checks each shard."""
         if peer not in self._place_of:
-            few = len(self._place_of) < self._limits.direct_senders_most
-            self._place_of[peer] = self._roots if self._direct and few and not digests else self._next_place()
+            few = self._direct and len(self._place_of) < self._limits.direct_senders_most
+            # A sole updater keeps its sum: its uplink is busy with weights, checkpoints and peer snapshots.
+            direct = few or [*self._step.updaters()] == [peer]
+            self._place_of[peer] = self._roots if direct and not digests else self._next_place()
         # A PNode may have lost its certificate.
         nodes = self._next_place() if digests and self._place_of[peer] is self._roots else self._place_of[peer]
         self._involved.add(peer)
@@ -165,6 +167,19 @@ class TreeReduction:
     def makers(self) -> dict[Ranges, PeerId]:
         """The microbatches of each sum in the reduction, with the sum's contributor."""
         return {microbatches: peer for microbatches, (peer, _) in self._sums.items()}
+
+    def holders(self, microbatches: Ranges) -> list[PeerId] | None:
+        """For each shard of a sum in the reduction, a PNode that has received it, or else its contributor if it will not be sent again.
+        ``None`` = some are on their way."""
+        maker, nodes = self._sums[microbatches]
+        holders = []
+        for node in nodes:
+            others = node.shards[microbatches].at - {maker}
+            targets = {*self._step.updaters()} if node.parent is None else {node.reducer}
+            if not others and targets != {maker} and all(above.total is None for above in node.upwards()):
+                return None
+            holders.append(min(others, default=maker))
+        return holders
 
     def _count(self, leaf: _TreeNode, sums: int) -> None:
         """Count a gradient sum that was added to (1) or removed from (-1) a leaf of the reduction tree, and discard the totals above it."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from dcnr.errors import ProtocolError
@@ -18,6 +18,7 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.data_parallel.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_microbatches
@@ -45,6 +46,7 @@ class StepContext:
     trust: ContributorTrust
     failures: Failures
     reports: Reports
+    churn: Churn
 
 
 class DataParallelStep:
@@ -71,6 +73,8 @@ class DataParallelStep:
         self._stragglers_checked_at = session.effects.awake
         self._left_out: dict[PeerId, str] = {}
         """Contributors that were dropped from this step, with the reason."""
+        self._spared: set[PeerId] = set()
+        """Contributors that get no microbatches, because they would save less time than their loss may cost."""
         self._doubted: set[PeerId] = set()
         self._alarmed: dict[PeerId, None] = {}
         """Contributors that were dropped for a non-finite loss or gradient. They get a strike if the step succeeds without them."""
@@ -113,7 +117,7 @@ class DataParallelStep:
         self._audit.end()
         for peer, workload in self._assignment.workloads.items():
             if not workload.computed and peer in self._contributors:
-                self._contributors[peer].throughput.rested()
+                self._contributors[peer].speed.rested()
         if self._reduction is not None:
             self._reduction.end({each.sha256 for weights in self._updates.versions.objects for each in weights.slices})
             self._credit(self._reduction)
@@ -186,7 +190,7 @@ class DataParallelStep:
         if peer == self._collectives.storing():  # A checkpoint takes half of its uplink.
             size_bytes += min(session.peer_snapshots.size_bytes, size_bytes)
         upload_s = 0.0 if self.updaters() == [peer] else session.effects.nodes.upload_s(peer, size_bytes)
-        self._contributors[peer].throughput.upload_s = upload_s
+        self._contributors[peer].throughput.upload_s = self._contributors[peer].speed.upload_s = upload_s
         if report is None:
             assignment.join(peer)
         else:  # Without an order of this owner, it adds nothing to its sums.
@@ -271,6 +275,7 @@ class DataParallelStep:
         text = f"it has computed {added} microbatches of step {self.step}, and has {more} more"
         if not added and not more and (upload_s := self._contributors[peer].throughput.upload_s) >= 1:
             text += f"; its uplink would need {upload_s:.0f} s for a sum of gradients"
+            text += ", too long beside faster machines while machines often leave" * (peer in self._spared)
         return text
 
     def lacking(self, updater: PeerId) -> int:
@@ -286,12 +291,43 @@ class DataParallelStep:
         able = {peer for peer in workloads if self._has_weights(peer)}
         if all(map(untrusted, able)):  # Trusted ones that were dropped take part again with their next reports.
             self._left_out = {peer: why for peer, why in self._left_out.items() if untrusted(peer)}
-        speeds = {peer: self._contributors[peer].throughput for peer in workloads}
+        speeds = {peer: self._contributors[peer].speed for peer in workloads}
         busy = () if self._previous is None else set(filter(self._previous.computes, able))
-        quota = self._trust.newcomers(workloads)
+        quota, limits = self._trust.newcomers(workloads), self._session.effects.limits
         # Among many contributors, one is lost in most long steps.
-        split = able if len(able) > self._session.effects.limits.reducer_fan_in else set(filter(untrusted, able))
+        split = able if len(able) > limits.reducer_fan_in else set(filter(untrusted, able))
+        capped = self._capped_gpus(able)
+        if self._assignment.waiting and not quota.peers:
+            effective = {peer: capped.get(peer, speed) for peer, speed in speeds.items() if peer in able}
+            self._spared = self._context.churn.not_worth_it(effective, self._assignment.count, self._is_kept)
+        able = able - self._spared
+        if capped:
+            rate = sum(capped.get(peer, speeds[peer]).rate for peer in sorted(able))
+            quota = replace(
+                quota,
+                single={peer: math.ceil(self._assignment.count * each.rate / rate) for peer, each in capped.items()},
+            )
         assign_microbatches(self._assignment, speeds, able, self._session.effects.now, quota, busy, split)
+
+    def _is_kept(self, peer: PeerId) -> bool:
+        """Whether a contributor gets microbatches however slow it is: it adds no risk to the step, or its GPU has yet to be measured."""
+        contributor = self._contributors[peer]
+        untried = (
+            self._trust.may_use_gpu(peer)
+            and not contributor.gpu_failure
+            and not (contributor.gpu and contributor.gpu.seconds)
+        )
+        return untried or peer in self.updaters() or self._assignment.workloads[peer].given > 0
+
+    def _capped_gpus(self, able: Collection[PeerId]) -> dict[PeerId, Throughput]:
+        """The speed with which each untrusted GPU counts: that of the fastest trusted CPU, which may have to audit it, or of its own CPU."""
+        contributors, untrusted = self._contributors, self._trust.is_untrusted
+        gpus = sorted(peer for peer in able if contributors[peer].gpu is not None and untrusted(peer))
+        audited = max((contributors[p].throughput.rate for p in able if not untrusted(p)), default=0.0) if gpus else 0.0
+        own = {peer: contributors[peer].throughput for peer in gpus}
+        return {
+            peer: Throughput(seconds=1 / max(audited, cpu.rate), upload_s=cpu.upload_s) for peer, cpu in own.items()
+        }
 
     def _send_work(self, peer: PeerId) -> None:
         """Send a contributor its microbatches, and the weight objects that it must fetch first."""
@@ -318,6 +354,8 @@ class DataParallelStep:
             slices=assignment.shards,
             valid_targets=session.batches.valid_targets(self.step),
             rows_token=session.effects.token(f"rows/{session.record.dataset}"),
+            gpu=self._trust.may_use_gpu(peer) and not assignment.workloads[peer].auditing,
+            gpu_failure=self._trust.gpu_failure(peer),
         )
         session.effects.send(peer, work)
         assignment.ordered(peer, contributor.order_number)
@@ -345,7 +383,10 @@ class DataParallelStep:
             return
         for each in computed:
             if each.microbatch not in known:
-                contributor.throughput.measured(each.seconds, effects.now)
+                measured = contributor.gpu if each.gpu else contributor.throughput
+                if measured is not None:
+                    measured.measured(each.seconds, effects.now)
+                contributor.speed.progress_at = effects.now
             if len(each.losses) == len(self._costs) and not self._computed(peer, each):
                 return
         # It has followed the newest order and got other weights, or needs a new token.
@@ -400,6 +441,7 @@ class DataParallelStep:
     def _take(self, written: WrittenSum, reduction: TreeReduction) -> None:
         peer = written.peer
         if not written.audit and not self._trust.is_untrusted(peer):
+            self._audit.take_trusted(written)
             reduction.take(peer, written.microbatches, written.shards)
             return
         try:
@@ -424,6 +466,16 @@ class DataParallelStep:
 
     def speeds(self) -> dict[PeerId, Throughput]:
         return {p: self._contributors[p].throughput for p in self._assignment.workloads if self._has_weights(p)}
+
+    def contributor(self, peer: PeerId) -> Contributor | None:
+        return self._contributors.get(peer)
+
+    def holders(self, microbatches: Ranges) -> Sequence[PeerId] | None:
+        assert self._reduction is not None
+        return self._reduction.holders(microbatches)
+
+    def fail(self, reason: str) -> None:
+        self._context.failures.task_failed(self._costs[0], self.step, reason)
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
         versions = self._updates.versions

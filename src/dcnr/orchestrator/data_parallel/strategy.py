@@ -14,8 +14,17 @@ from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
-from dcnr.orchestrator.data_parallel.contributors import Contributor, invitation, is_well_formed, obstacle, withdraw
+from dcnr.orchestrator.data_parallel.contributors import (
+    Contributor,
+    class_of,
+    invitation,
+    is_well_formed,
+    obstacle,
+    updaters_class,
+    withdraw,
+)
 from dcnr.orchestrator.data_parallel.load_balancing import thread_gflops
 from dcnr.orchestrator.data_parallel.recruiting import UpdaterRecruiting
 from dcnr.orchestrator.data_parallel.step import DataParallelStep, StepContext
@@ -51,10 +60,11 @@ class DataParallel(Strategy):
         self._session, self._placing, self._failures, self._reports = session, placing, failures, reports
         self._trust = trust
         self._contributors: dict[PeerId, Contributor] = {}
+        self._churn = Churn(session.effects.now)
         self._collectives = Collectives(session, self.uses, self.advance)
         self._updates = WeightUpdates(session, self._collectives, failures, self._published)
         self._failover = UpdaterFailover(session, placing, self._lagging_updater, self._updater_replaced)
-        self._recruiting = UpdaterRecruiting(session, moves, self.computes)
+        self._recruiting = UpdaterRecruiting(session, moves, self.computes, self._failover.lost)
         self._steps: list[DataParallelStep] = []
         """The data-parallel training steps in progress, oldest first. There are up to two with ``--delay 1``."""
         self._expire_orders_at = Instant(0.0)
@@ -89,11 +99,13 @@ class DataParallel(Strategy):
         self._collectives.begin()
         self._updates = WeightUpdates(self._session, self._collectives, self._failures, self._published)
 
-    def numeric_class(self, capabilities: m.Capabilities) -> str:
-        return capabilities.contributing_class
-
     def ticket(self, common: m.Tickets) -> m.Tickets:
-        return replace(common, contributed=True, shelf_token=self._session.peer_snapshots.token)
+        return replace(
+            common,
+            contributed=True,
+            shelf_token=self._session.peer_snapshots.token,
+            numeric_class=updaters_class(self._session),
+        )
 
     # --- steps ----------------------------------------------------------------------------------------------
 
@@ -111,8 +123,16 @@ class DataParallel(Strategy):
         while self._may_begin(steps):
             self._dismiss_excluded()
             context = StepContext(
-                session, self._contributors, self._collectives, updates, self._trust, self._failures, self._reports
+                session,
+                self._contributors,
+                self._collectives,
+                updates,
+                self._trust,
+                self._failures,
+                self._reports,
+                self._churn,
             )
+            self._churn.observe(session.effects.now, len(self._contributors))
             self._steps = [*self._steps, DataParallelStep(context, steps, next(iter(self._steps), None))]
         if session.effects.reached(self._expire_orders_at):
             self._expire_orders_at = Instant(session.effects.awake + session.effects.limits.contribution_interval_s)
@@ -194,6 +214,8 @@ class DataParallel(Strategy):
             return
         contributor.ready, contributor.version = True, message.version
         contributor.throughput.threads = min(max(message.threads, 1), recipe.microbatches)
+        lanes = min(message.gpu_lanes, recipe.microbatches) if self._trust.may_use_gpu(peer) else 0
+        contributor.report_gpu(lanes, message.gpu_failure or self._trust.gpu_failure(peer))
         contributor.inherited = tuple(each for each in message.steps if each.number == 0)
         for step in self._steps:
             step.handle(peer, message)
@@ -223,8 +245,10 @@ class DataParallel(Strategy):
     def invite(self, peer: PeerId) -> None:
         session, node = self._session, self._session.effects.nodes.usable(peer)
         if node is not None and self._running and not obstacle(session, peer, node):
-            self._contributors.setdefault(peer, Contributor()).throughput.gflops = thread_gflops(node.capabilities)
-            session.effects.send(peer, invitation(session, peer))
+            contributor = self._contributors.setdefault(peer, Contributor())
+            contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
+            contributor.throughput.gflops = thread_gflops(node.capabilities, numeric_class)
+            session.effects.send(peer, invitation(session, peer, numeric_class))
 
     def uses(self, peer: PeerId) -> bool:
         return peer in self._contributors
@@ -234,6 +258,7 @@ class DataParallel(Strategy):
 
     def peer_lost(self, peer: PeerId) -> None:
         if self._contributors.pop(peer, None) is not None:
+            self._churn.observe(self._session.effects.now, len(self._contributors) + 1, lost=1)
             self._reassign(peer)
             self.advance()
 
@@ -274,6 +299,10 @@ class DataParallel(Strategy):
         if self.computes(peer):
             steps = [step for step in self._steps if step.computes(peer)] or self._steps[-1:]
             text = steps[0].describe(peer) if steps else "it waits for the next step"
+            if (contributor := self._contributors[peer]).gpu_failure:
+                text += f"; its CPU has taken over from its GPU: {contributor.gpu_failure}"
+            elif contributor.gpu is not None:
+                text += "; it computes on its GPU"
         else:
             invited = "it gets the base model" if session.network.frozen else "it has not answered yet"
             text = self.why_unused(peer, node) or (invited if self.uses(peer) else "it was not asked yet")

@@ -1,4 +1,4 @@
-"""Orders to PNodes to send, fetch or reduce shards, which stay open until the PNode reports an outcome or they time out."""
+"""Orders to PNodes to send, fetch, reduce or compare shards, which stay open until the PNode reports an outcome or they time out."""
 
 from __future__ import annotations
 
@@ -36,17 +36,18 @@ class OrderId:
 
 @dataclass(slots=True, kw_only=True)
 class _OpenOrders:
-    """The unfinished orders of one PNode to send, fetch or reduce shards, with their callbacks and deadlines, by sequence number."""
+    """The unfinished orders of one PNode to send, fetch, reduce or compare shards, with their callbacks and deadlines, by sequence number."""
 
     send: dict[int, m.Transfer] = field(default_factory=dict)
     get: dict[int, m.Transfer] = field(default_factory=dict)
     add: dict[int, m.Addition] = field(default_factory=dict)
+    compare: dict[int, m.Comparison] = field(default_factory=dict)
     ended: dict[int, OnEnded] = field(default_factory=dict)
     until: dict[int, Instant] = field(default_factory=dict)
     unused: list[Sha256] = field(default_factory=list)
 
     def pop(self, number: int) -> OnEnded | None:
-        for orders in (self.send, self.get, self.add, self.until):
+        for orders in (self.send, self.get, self.add, self.compare, self.until):
             orders.pop(number, None)
         return self.ended.pop(number, None)
 
@@ -91,6 +92,11 @@ class TransferOrders:
     def add(self, peer: PeerId, step: int, shards: int, summands: tuple[m.Summand, ...], ended: OnEnded) -> OrderId:
         orders_of, order = self._new(peer, ended, self._patience.add_s)
         orders_of.add[order.number] = m.Addition(number=order.number, step=step, slices=shards, summands=summands)
+        return order
+
+    def compare(self, peer: PeerId, comparison: m.Comparison, ended: OnEnded) -> OrderId:
+        orders_of, order = self._new(peer, ended, self._patience.add_s)
+        orders_of.compare[order.number] = replace(comparison, number=order.number)
         return order
 
     def _new(self, peer: PeerId, ended: OnEnded, patience_s: float) -> tuple[_OpenOrders, OrderId]:
@@ -152,6 +158,7 @@ class TransferOrders:
                     send=tuple(orders_of.send.values()),
                     get=tuple(orders_of.get.values()),
                     add=tuple(orders_of.add.values()),
+                    compare=tuple(orders_of.compare.values()),
                     unused=tuple(orders_of.unused),
                 ),
             )

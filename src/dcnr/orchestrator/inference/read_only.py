@@ -19,6 +19,7 @@ from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
+from dcnr.session.recipe import PORTABLE
 
 RESULT = -1
 """Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""
@@ -124,6 +125,10 @@ class ReadOnlyPlacement(ABC):
             self._load_manifest(locations)
             return
         problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
+        if (
+            owner.state.data_parallel
+        ):  # Its PNodes may only have the portable kernels in the worker process of training.
+            problem = replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
         if hosted:
             owner.yielding[self.id] = self.lose
             free = (replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None)) for c in problem.candidates)

@@ -55,9 +55,6 @@ class PipelineParallel(Strategy):
     def leave(self) -> None:
         self._microbatches.clear()
 
-    def numeric_class(self, capabilities: m.Capabilities) -> str:
-        return capabilities.numeric_class
-
     def ticket(self, common: m.Tickets) -> m.Tickets:
         return replace(common, receipts=self._session.audits.wanted)
 

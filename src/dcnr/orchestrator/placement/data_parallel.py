@@ -12,11 +12,15 @@ from dataclasses import dataclass, replace
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
+from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
+from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
-from dcnr.orchestrator.placement.refusals import usable
+from dcnr.orchestrator.placement.refusals import possible_contributors
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
+from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
+from dcnr.trust.tolerance import why_not_mixed
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
 """Cost per gradient value of quantizing and adding it, of encoding or decoding it, and of its AdamW update, in FLOPs of a matrix
@@ -29,6 +33,8 @@ HOME_WAITS_S = 1.0
 """Latency per step on home connections: some ten dependent round trips."""
 _GAIN_LEAST = 1.05
 """Smallest speedup that is worth a larger batch."""
+_MIXED_GAIN_LEAST = 1.1
+"""Smallest speedup for which ``--exact mixed`` is suggested."""
 _MICROBATCHES_MOST = 1 << 16
 
 
@@ -41,6 +47,22 @@ class ModelCosts:
     bits: int
     microbatch_gflop: float
     """Work per microbatch: forward, backward, and quantizing and adding the gradient."""
+    batched: bool = False
+    """Whether a GPU computes several microbatches in one batch, as it does with LoRA."""
+
+    @property
+    def quantizing_gflop(self) -> float:
+        """The share of ``microbatch_gflop`` that stays on the CPU if a GPU does the forward and backward passes."""
+        return self.values * ROUNDING_FLOPS / 1e9
+
+    def gpu_microbatch_s(self, gpu_gflops: float, thread_gflops: float, threads: int) -> float:
+        """Seconds between two microbatches of a PNode whose GPU does the forward and backward passes, while ``threads`` quantize."""
+        gpu_s, cpu_s = (
+            (self.microbatch_gflop - self.quantizing_gflop) / gpu_gflops,
+            self.quantizing_gflop / thread_gflops,
+        )
+        # Without batches, one microbatch per thread is in flight, and at least two.
+        return max(gpu_s, cpu_s / threads, 0.0 if self.batched else (gpu_s + cpu_s) / max(threads, 2))
 
     @property
     def coding_gflop(self) -> float:
@@ -62,7 +84,9 @@ class ModelCosts:
 def costs_of(problem: Problem) -> ModelCosts:
     values = shards.trained_values(problem.network)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
-    return ModelCosts(values=values, bits=problem.gradient_bits, microbatch_gflop=gflop)
+    return ModelCosts(
+        values=values, bits=problem.gradient_bits, microbatch_gflop=gflop, batched=bool(problem.network.frozen)
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,32 +112,64 @@ class StepEstimate:
 
 
 class StepEstimator:
-    """Predicts data-parallel steps on the given ``updaters`` and the trusted candidates that could contribute."""
+    """Predicts data-parallel steps on the updaters of a placement and the trusted candidates that could contribute. ``untrusted``: on
+    the others too, without their audits."""
 
-    def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
+    def __init__(self, problem: Problem, placement: Placement, *, untrusted: bool = False) -> None:
         self._costs = costs_of(problem)
         self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
-        here = {pnode.peer: pnode for pnode in problem.candidates}
+        updaters = (*dict.fromkeys(placement.spots.values()), *placement.standbys.values())
         everything = tuple(problem.network.vnodes)
         need = problem.contributing_bytes(everything)
-        others = (
-            pnode
-            for pnode in sorted(problem.candidates, key=lambda pnode: (-pnode.gflops, pnode.peer))
-            if pnode.peer not in updaters
-            and pnode.trusted
-            and pnode.contributing_class == here[updaters[0]].contributing_class
-            and pnode.holds(problem.network, problem.contributing_bytes, need)
-        )
+        here = {}
+        self.unused: dict[PeerId, str] = {}
+        """Why PNodes, or their GPUs in a mixed session, do not compute."""
+        for one in possible_contributors(problem):
+            name = contributor_class(one, placement.numeric_class, mixed=problem.mixed and one.peer not in updaters)
+            fits = one.peer in updaters or one.holds(problem.network, problem.contributing_bytes, need)
+            if name and fits and (one.trusted or untrusted):
+                here[one.peer] = replace(one, gflops=max(offered_classes(one)[name], SLOWEST_GFLOPS))
+            elif not name or not fits:
+                self.unused[one.peer] = (
+                    f"it lacks the {mb(need)} for the model" if name else "it has another numeric class"
+                )
         self._updaters = len(updaters)
-        self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
-        self._least_bytes = {one.peer: updating if one.peer in updaters else need for one in self._pnodes}
+        self._least_bytes = {one.peer: updating if one.peer in updaters else need for one in here.values()}
         self.threads = {
             one.peer: min(1 + max(one.memory_bytes - self._least_bytes[one.peer], 0) // self._thread_bytes, one.threads)
-            for one in self._pnodes
+            for one in here.values()
         }
         """Number of microbatches that each PNode computes at once: one per thread, as far as its memory allows."""
+        self._lanes = {
+            peer: (self._costs.microbatch_gflop * one.threads / one.gflops, self.threads[peer])
+            for peer, one in here.items()
+        }
+        """For each PNode, the seconds per microbatch, and how many it computes at once."""
+        self.gpus: set[PeerId] = set()
+        """The PNodes that compute on their GPUs."""
+        audited_s = 1 / max(self._rate(peer) for peer, one in here.items() if one.trusted)
+        for peer, one in here.items():
+            if problem.mixed and one.gpu_gflops:
+                seconds = self._costs.gpu_microbatch_s(one.gpu_gflops, one.gflops / one.threads, self.threads[peer])
+                seconds = seconds if one.trusted else max(seconds, audited_s)
+                if need > min(one.gpu_bytes, one.memory_bytes):
+                    self.unused[peer] = f"its GPU lacks the {mb(need)} for the model"
+                elif seconds * self._rate(peer) >= 1:
+                    self.unused[peer] = "its GPU is no faster than its CPU" + (
+                        "" if one.trusted else ", or than a trusted auditor"
+                    )
+                else:
+                    self._lanes[peer] = seconds, 1
+                    self.gpus.add(peer)
+        others = sorted(here.keys() - updaters, key=lambda peer: (-self._rate(peer), peer))
+        self._pnodes = tuple(here[peer] for peer in (*updaters, *others))
+        self.threads = {one.peer: self.threads[one.peer] for one in self._pnodes}
+
+    def _rate(self, peer: PeerId) -> float:
+        seconds, lanes = self._lanes[peer]
+        return lanes / seconds
 
     def memory_bytes(self, peer: PeerId) -> int:
         """The memory that a PNode reserves, with all its :attr:`threads`."""
@@ -130,10 +186,8 @@ class StepEstimator:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
         costs, pnodes = self._costs, self._pnodes[:count]
         # A microbatch has one thread, and so have the update and the coding of shards.
-        speeds = [max(one.gflops, SLOWEST_GFLOPS) / one.threads for one in pnodes]
-        lanes = [
-            (costs.microbatch_gflop / speed, self.threads[one.peer]) for one, speed in zip(pnodes, speeds, strict=True)
-        ]
+        speeds = [one.gflops / one.threads for one in pnodes]
+        lanes = [self._lanes[one.peer] for one in pnodes]
         # Bisect for the shortest time in which the PNodes compute all microbatches, each thread an integer number of them.
         low, high = 0.0, min(lanes)[0] * microbatches
         while high - low > 1e-3 * high:
@@ -209,20 +263,29 @@ class StepEstimator:
         return 0
 
 
-def step_estimator(problem: Problem, gradient_bits: int) -> StepEstimator | None:
+def step_estimator(problem: Problem, gradient_bits: int, *, untrusted: bool = False) -> StepEstimator | None:
     """The performance model for a problem with ``gradient_bits``; ``None`` if no PNode can update the whole model."""
     problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
-    placement = place_updaters(problem, usable(problem)[0])
-    if isinstance(placement, str):
-        return None
-    return StepEstimator(problem, (*dict.fromkeys(placement.spots.values()), *placement.standbys.values()))
+    placement = place_updaters(problem)
+    return None if isinstance(placement, str) else StepEstimator(problem, placement, untrusted=untrusted)
 
 
-def contributing(problem: Problem, placement: Placement) -> StepEstimator:
-    """The performance model for a data-parallel placement and all PNodes that can contribute, also untrusted ones, without their audits."""
-    everybody = tuple(replace(one, trusted=True) for one in usable(problem)[0])
-    updaters = (*dict.fromkeys(placement.spots.values()), *placement.standbys.values())
-    return StepEstimator(replace(problem, candidates=everybody), updaters)
+def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> float:
+    """Predicts how many times as fast a session would be with ``--exact mixed``; 0 = not clearly faster, or
+    the session cannot be mixed. ``pipeline_s`` is its step time if it is a pipeline, else 0."""
+    if problem.mixed or problem.twins or why_not_mixed(problem.network):
+        return 0.0
+    features = (*(name for name in problem.features if name != PORTABLE), MIXED)
+    bits = problem.gradient_bits or MIXED_GRADIENT_BITS
+    exact, mixed = (
+        step_estimator(each, bits, untrusted=True)
+        for each in (problem, replace(problem, features=features, prefer_class=""))
+    )
+    if exact is None or mixed is None:
+        return 0.0
+    exact_s, mixed_s = exact.step(microbatches).step_s, mixed.step(microbatches).step_s
+    own_s = pipeline_s or exact_s
+    return own_s / mixed_s if mixed_s * _MIXED_GAIN_LEAST < min(exact_s, own_s) else 0.0
 
 
 def _download_speed(one: Candidate) -> float:

@@ -14,7 +14,7 @@ from dcnr.model.memory import contributor_bytes, memory
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.dataset import Manifest
-from dcnr.session.recipe import Recipe
+from dcnr.session.recipe import MIXED, Recipe
 
 LINK_BYTES_PER_S = 8e8
 """Bandwidth assumed for a connection that is not known to be slower (measured on loopback with TLS)."""
@@ -44,6 +44,12 @@ class Candidate:
     """Host name of the PNode's machine; '' = it does not matter."""
     member_bytes: tuple[int, ...] = ()
     """Memory of each group machine that the PNode leads, usable only in data-parallel training."""
+    portable_class: str = ""
+    """The second numeric class that the PNode offers for data-parallel training; '' = none."""
+    portable_gflops: float = 0.0
+    gpu_gflops: float = 0.0
+    """Speed of the PNode's GPU, which only mixed sessions use; 0 = it has none."""
+    gpu_bytes: int = 0
 
     @property
     def group_bytes(self) -> int:
@@ -73,6 +79,10 @@ def candidate(
         trusted=trusted,
         contributing_class=offered.contributing_class,
         member_bytes=offered.member_bytes[: LIMITS.group_members],
+        portable_class=offered.portable_class,
+        portable_gflops=offered.portable_gflops,
+        gpu_gflops=offered.accelerator_gflops if 0 < offered.accelerator_gflops < math.inf else 0.0,
+        gpu_bytes=offered.accelerator_bytes,
     )
 
 
@@ -125,6 +135,11 @@ class Problem:
     readers: frozenset[PeerId] = frozenset()
     """PNodes that can read the session's data themselves; the others get it from an orchestrator."""
     fill: Fill = Fill()
+
+    @property
+    def mixed(self) -> bool:
+        """Whether PNodes of every numeric class, and GPUs, may contribute."""
+        return MIXED in self.features
 
     def contributing_bytes(self, vnodes: VNodes, threads: int = 1, *, updates: bool = False) -> int:
         """Memory that a contributor needs for these VNodes; with ``updates``, in addition to what it needs as their host."""
@@ -196,7 +211,9 @@ class Placement:
     standbys: Mapping[PeerId, PeerId] = field(default_factory=dict)
     """Per host, the PNode that can take its place without a rollback: its twin or the second updater."""
     data_parallel: bool = False
-    """Whether the host is only an updater, so that any PNode of its numeric class may compute microbatches."""
+    """Whether the host is only an updater, so that other PNodes may compute microbatches."""
+    numeric_class: str = ""
+    """The numeric class of the updaters; '' in a pipeline, whose hosts each have only one."""
 
     @property
     def second_updater(self) -> PeerId | None:

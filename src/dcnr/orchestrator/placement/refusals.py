@@ -47,8 +47,29 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
         reasons.append(f"{len(old)} {are} too old for this session ({_names(old)}): upgrade {them}{instead}")
     if ordinary:
         compute = "PNodes compute" if ordinary > 1 else "PNode computes"
-        reasons.append(f"{ordinary} {compute} without the portable kernels: start one with `dcnr pnode --portable`")
+        reasons.append(
+            f"{ordinary} {compute} without the portable kernels: start one with --portable (`dcnr pnode`, `dcnr join`)"
+        )
     return here, "; ".join(reasons)
+
+
+def possible_contributors(problem: Problem) -> list[Candidate]:
+    """The candidates whose software can take part in the session if it is data-parallel. For ``--exact portable``, it is enough that a
+    PNode offers the portable class."""
+
+    def offering(pnode: Candidate) -> Candidate:
+        if pnode.features is None or PORTABLE in pnode.features or not pnode.portable_class:
+            return pnode
+        return replace(
+            pnode,
+            features=pnode.features | {PORTABLE},
+            contributing_class=pnode.portable_class,
+            gflops=pnode.portable_gflops,
+        )
+
+    if PORTABLE in problem.features:
+        problem = replace(problem, candidates=tuple(map(offering, problem.candidates)))
+    return [pnode for pnode in usable(problem)[0] if pnode.contributing_class or pnode.portable_class]
 
 
 def _names(lacking: Iterable[frozenset[str]]) -> str:

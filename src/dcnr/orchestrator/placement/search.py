@@ -25,8 +25,9 @@ from dcnr.orchestrator.placement.cost import (
     slowest_of,
     units_of,
 )
+from dcnr.orchestrator.placement.numeric_classes import offered_classes, session_class
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
-from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, usable
+from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, possible_contributors, usable
 from dcnr.orchestrator.placement.units import merged, paired
 from dcnr.session.recipe import PORTABLE
 
@@ -55,18 +56,20 @@ def solve(problem: Problem) -> Placement | str:
             f"(`dcnr nodes --json` shows both), found none among {problem.unpaired} connected: wait for machines of others to join, or "
             "train without redundancy"
         )
+    shared = place_updaters(problem)
+    if isinstance(shared, Placement):
+        return shared
     if not here:
         portable = " --portable" if PORTABLE in problem.features else ""
         return (
             unfit
             or f"no PNode is connected: start one with `dcnr pnode{portable}`, in a community with `dcnr join`, or wait for one to join"
         )
-    shared = place_updaters(problem, here)
-    if isinstance(shared, Placement):
-        return shared
     result = _pipeline(problem, here, unfit)
     if not shared:
-        return result
+        # Only a group of another numeric class may have the memory.
+        other = isinstance(result, str) and problem.prefer_class and place_updaters(replace(problem, prefer_class=""))
+        return other if isinstance(other, Placement) else result
     if isinstance(result, str):
         return f"{result}; {shared}" if shared == _UNTRUSTED else result
     return replace(result, why={vnode: f"{why}; {shared}" for vnode, why in result.why.items()})
@@ -104,7 +107,7 @@ def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
     return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes, updates=True)
 
 
-def place_updaters(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
+def place_updaters(problem: Problem) -> Placement | str:
     """Places data-parallel training: chooses an updater for the whole model and, if possible, a second one. Otherwise returns why the
     session has to be pipeline-parallel; '' = that needs no explanation."""
     whole = problem.training and problem.only is None
@@ -112,32 +115,29 @@ def place_updaters(problem: Problem, here: Sequence[Candidate]) -> Placement | s
         return ""
 
     need, prefer = updating_bytes(problem, tuple(problem.network.vnodes)), problem.prefer_class
+    here = possible_contributors(problem)
+    large = [c for c in here if c.holds(problem.network, partial(updating_bytes, problem), need)]
     # The work of updaters is not audited.
-    able = [c for c in here if c.contributing_class and c.trusted]
-    fitting = [c for c in able if c.holds(problem.network, partial(updating_bytes, problem), need)]
-    if any(c.contributing_class == prefer for c in fitting):
-        fitting = [c for c in fitting if c.contributing_class == prefer]
-    elif any(c.numeric_class == prefer for c in here):
+    fitting = [c for c in large if c.trusted]
+    kept = any(prefer in offered_classes(c) for c in fitting)
+    if not kept and not problem.mixed and any(c.numeric_class == prefer for c in usable(problem)[0]):
         return ""  # A pipeline gives the same bits as before.
     if not fitting:
-        if any(c.contributing_class and c.holds(problem.network, partial(updating_bytes, problem), need) for c in here):
+        if large:
             return _UNTRUSTED
         reason = f"training is not data-parallel, because none has the {mb(need)} for the whole model"
-        return f"{reason}; near machines can hold it as a group (dcnr join --lead)" if able else ""
-    speeds = dict.fromkeys(sorted({c.contributing_class for c in fitting}), 0.0)
-    for c in able:
-        if c.contributing_class in speeds:
-            speeds[c.contributing_class] += c.gflops
-    numeric_class = max(speeds, key=lambda each: speeds[each])
+        return (
+            f"{reason}; near machines can hold it as a group (dcnr join --lead)" if any(c.trusted for c in here) else ""
+        )
+    numeric_class = prefer if kept else session_class(fitting, here, community=any(c.operator for c in fitting))
     stays = set(problem.current.values())
     host, *others = sorted(
-        (c for c in fitting if c.contributing_class == numeric_class),
+        (c for c in fitting if numeric_class in offered_classes(c)),
         # Prefer a single machine: a group is lost with any of its machines.
         key=lambda c: (c.peer not in stays, c.memory_bytes < need, -c.gflops, c.peer),
     )
     # Two of one operator could publish the same wrong weights, and two on one machine are lost together.
-    others = [c for c in others if not host.operator or c.operator != host.operator]
-    second = min(others, key=lambda c: c.hostname == host.hostname, default=None)
+    second = min(others, key=lambda c: (c.operator == host.operator, c.hostname == host.hostname), default=None)
     how = f"as PNode {second.peer[:8]} does" if second else "alone"
     free = f"{mb(host.group_bytes)} free" + (" in its group" if host.member_bytes else "")
     why = f"it updates the model {how}, {mb(need)} of {free}; others compute microbatches, too"
@@ -149,6 +149,7 @@ def place_updaters(problem: Problem, here: Sequence[Candidate]) -> Placement | s
         stages=predicted(problem, spots),
         standbys={host.peer: second.peer} if second else {},
         data_parallel=True,
+        numeric_class=numeric_class,
     )
 
 

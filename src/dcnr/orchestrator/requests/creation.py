@@ -39,6 +39,7 @@ from dcnr.session.numbering import Learned, check_numbers
 from dcnr.session.recipe import PORTABLE, Recipe
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.session.release import release_in
+from dcnr.trust.tolerance import why_not_mixed
 
 
 class Creation:
@@ -206,6 +207,8 @@ class Creation:
     ) -> Record:
         """Checks the dataset against the rewritten model, and builds the record of everything that can change a bit."""
         context = context_of(run, manifest, recipe)
+        if recipe.mixed and (reason := why_not_mixed(run)):
+            raise UsageError(f"exact mixed: {reason}", argument="exact")
         run = reading(run, recipe.columns)
         catalogue, node_types = recorded((network, run))
         self._created_unix_s = max(self._effects.unix_s(), math.nextafter(self._created_unix_s, math.inf))

@@ -20,8 +20,10 @@ def missing_software(session: SessionView, node: Node) -> str:
     if types and not session.node_types <= types:
         return "it does not know all node types of the model: upgrade DCNR, or install the package that has them"
     missing = set(session.recipe.needs(own_optimizers(session.network))) - set(offered.features)
+    if session.state.data_parallel and offered.portable_class:
+        missing.discard(PORTABLE)
     if missing == {PORTABLE}:
-        return "the session needs the portable kernels (dcnr pnode --portable)"
+        return "the session needs the portable kernels: start it with --portable"
     if missing or (release_in(session.record.init) and RELEASES not in offered.features):
         return "its version is too old for this session: upgrade DCNR"
     return ""

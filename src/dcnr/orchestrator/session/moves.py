@@ -61,10 +61,10 @@ class Moves:
     def move_if_needed(self) -> None:
         """Start a move if a host leaves or another placement would be much better, unless one is in progress."""
         session, effects = self._session, self._session.effects
-        # If one of two updaters leaves, the other one goes on alone.
-        if self._planning or not session.running or session.state.two_updaters:
+        if self._planning or not session.running:
             return
-        if self._placing.leaving():
+        # If one of two updaters leaves, the other one goes on alone.
+        if self._placing.leaving() and not session.state.two_updaters:
             problem = self.problem()
             if self._hopeless is not None and self._hopeless[0] == problem:
                 self._placing.refuse_moves(self._hopeless[1])

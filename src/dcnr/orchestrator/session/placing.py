@@ -10,6 +10,7 @@ from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.pipeline.twins import paired
+from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
 from dcnr.orchestrator.session.phase import ONGOING, Phase
@@ -182,6 +183,7 @@ class Placing:
                 replace(
                     c,
                     contributing_class="" if c.peer in busy else c.contributing_class,
+                    portable_class="" if c.peer in busy else c.portable_class,
                     member_bytes=() if c.peer in self._refused else c.member_bytes,
                     operator=nodes[c.peer].operator,
                     hostname=nodes[c.peer].capabilities.hostname,
@@ -239,7 +241,9 @@ class Placing:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
         session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
-        if any(nodes.usable(peer) is None for peer in peers):
+        if any(nodes.usable(peer) is None for peer in peers) or not all(
+            answer.numeric_class in ("", *offered_classes(nodes[peer].capabilities)) for peer in peers
+        ):
             self.place()
             return
         spot = {
@@ -247,7 +251,7 @@ class Placing:
                 peer=peer,
                 incarnation=nodes[peer].descriptor.incarnation,
                 worker=0,
-                numeric_class=session.strategy_of(answer).numeric_class(nodes[peer].capabilities),
+                numeric_class=answer.numeric_class or nodes[peer].capabilities.numeric_class,
             )
             for peer in peers
         }

@@ -58,10 +58,6 @@ class Strategy(ABC):
     # --- called on the current strategy: steps ---------------------------------------------------------------
 
     @abstractmethod
-    def numeric_class(self, capabilities: m.Capabilities) -> str:
-        """The numeric class in which a PNode computes under this strategy."""
-
-    @abstractmethod
     def ticket(self, common: m.Tickets) -> m.Tickets:
         """Complete a host's ticket with the fields of this strategy."""
 

@@ -7,6 +7,7 @@ late, lost and repeated messages do no harm.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache
 from itertools import islice
 
@@ -74,7 +75,7 @@ class ContributorSession:
         self._out = out
         self._flows = flows
         self._now = now
-        self._identity = identity
+        self._identity = identity and replace(identity, numeric_class=ticket.numeric_class or identity.numeric_class)
         self._work: m.Work | None = None
         """The owner's newest ``Work`` message, of any step: the weights and microbatches that this contributor should have."""
         self._steps: dict[int, LocalStep] = {}
@@ -181,6 +182,8 @@ class ContributorSession:
             steps=tuple(each.report() for each in self._steps.values()),
             threads=self.threads,
             refusal=self.refusal,
+            gpu_lanes=self.process.gpu_lanes if self.process else 0,
+            gpu_failure=self.process.gpu_failure if self.process else "",
         )
         self._out.append(Send(peer=self.ticket.owner, message=message))
 
@@ -255,11 +258,16 @@ class ContributorSession:
                 self.end(f"this machine contributes to session {other.session[:12]}")
                 return
             process = self._processes.begin(
-                self.ticket.session, updates=False, delay=self.record.recipe.delay, cut=self._cut
+                self.ticket.session,
+                updates=False,
+                delay=self.record.recipe.delay,
+                cut=self._cut,
+                numeric_class=self.ticket.numeric_class,
             )
         steps = (each for each in self._steps.values() if each.step > process.step or each.work is work)
         pending = ((each, number) for each in steps for number in each.pending())
-        for each, number in islice(pending, self.threads + self._limits.contributed_ahead) if process.columns else ():
+        ahead = max(self.threads, process.gpu_lanes) + self._limits.contributed_ahead
+        for each, number in islice(pending, ahead) if process.columns else ():
             each.read(number, self._fetch_examples)
         self.shard_exchange.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
         if not self._loading and self._next_weights(process) is not None:

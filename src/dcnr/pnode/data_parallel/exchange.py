@@ -56,7 +56,7 @@ class ShardExchange:
         self._sums: dict[Sha256, int] = {}
         """Step of each gradient shard that was written on this PNode, by hash."""
         self._weights: dict[Sha256, int] = {}
-        """Step of each weight shard whose download was ordered, by hash."""
+        """Step of each shard of weights, or of an audited sum, whose download was ordered, by hash."""
         self._arrived: set[Sha256] = set()
 
     # --- orders ---------------------------------------------------------------------------------------------
@@ -65,7 +65,13 @@ class ShardExchange:
         if message.number <= self._number:
             return
         self._number = message.number
-        self._keep({each.number for each in (*message.send, *message.get)} | {each.number for each in message.add})
+        orders: tuple[m.Transfer | m.Addition | m.Comparison, ...] = (
+            *message.send,
+            *message.get,
+            *message.add,
+            *message.compare,
+        )
+        self._keep({each.number for each in orders})
         if known := tuple(outcome for outcome in self._orders.values() if outcome is not None):
             self._report(known)
         for transfer in message.send:
@@ -85,6 +91,9 @@ class ShardExchange:
         for addition in message.add:
             if self._is_new(addition.number):
                 self._flows.start(self._reduce(addition))
+        for comparison in message.compare:
+            if self._is_new(comparison.number):
+                self._flows.start(self._compare(comparison))
 
     def stop(self) -> None:
         """Cancels all shard transfers and additions, because the session's owner has changed or the contribution has ended."""
@@ -171,6 +180,24 @@ class ShardExchange:
             self._ended(m.Outcome(number=order.number, failure=written.reason, unusable=(written.part,)))
         else:
             self._ended(m.Outcome(number=order.number, total=self.written(order.step, [written])))
+
+    async def _compare(self, order: m.Comparison) -> None:
+        process = self._contributor.process
+        compared: tasks.Compared | str = "it has nothing to compare"
+        if process is not None and order.claimed:
+            task = tasks.CompareSums(
+                step=order.step,
+                microbatches=microbatches(order.claimed[0].microbatches, self._contributor.microbatches) or (),
+                own=tuple(each.sha256 for each in order.own),
+                claimed=tuple(each.sha256 for each in order.claimed),
+                digests=tuple(each.digest for each in order.claimed),
+                loss=order.loss,
+            )
+            compared = await process.run(task)
+        if isinstance(compared, tasks.Compared):
+            self._ended(m.Outcome(number=order.number, distance=compared.distance))
+        else:
+            self._ended(m.Outcome(number=order.number, failure=compared))
 
     # --- objects --------------------------------------------------------------------------------------------
 

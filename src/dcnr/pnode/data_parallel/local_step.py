@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -17,7 +18,7 @@ from dcnr.pnode.data_parallel.worker_process import ModelProcess
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import ranges
-from dcnr.trust.sums import SUM, SumReceipt, signable
+from dcnr.trust.sums import GPU_CLASS, SUM, SumReceipt, signable
 
 
 class StepListener(Protocol):
@@ -79,6 +80,8 @@ class LocalStep:
         self._computed: dict[int, m.Computed] = {}
         self._uncredited: set[int] = set()
         """Computed microbatches whose gradients are not in a sum yet: the worker process keeps them until the owner wants them added."""
+        self._from_gpu: Counter[int] = Counter()
+        """Per microbatch, the computations that may run on the GPU, or whose gradient from the GPU the worker process may hold."""
         self._sums: dict[int, _LocalSum] = {}
         self._unreported: list[int] = []
         """Microbatches that this contributor has computed, and whose losses its next report to the session's owner must include."""
@@ -127,6 +130,7 @@ class LocalStep:
             return
         if process is not None and process.computes(self.step, self.version):
             process.run(tasks.Forget(step=self.step, microbatches=tuple(sorted(forgotten)))).ask(lambda ready: None)
+        self._from_gpu.subtract(number for number, done in self._computed.items() if done.gpu and number in forgotten)
         self._begun -= forgotten
         self._uncredited -= forgotten
         self._computed = {number: result for number, result in self._computed.items() if number not in forgotten}
@@ -165,14 +169,17 @@ class LocalStep:
         """Starts pending microbatches in order, as far as examples and threads allow. Returns whether all have started."""
         for number in self.pending():
             rows = self._examples.get(number)
-            if rows is None or not process.has_capacity(threads):
+            if rows is None or not process.has_capacity((work.gpu and process.gpu_lanes) or threads):
                 return False
             del self._examples[number]
-            self._begin(process, work, number, rows)
+            self._begin(process, work, number, rows, threads)
         return True
 
-    def _begin(self, process: ModelProcess, work: m.Work, number: int, rows: tuple[TensorRef, ...]) -> None:
+    def _begin(
+        self, process: ModelProcess, work: m.Work, number: int, rows: tuple[TensorRef, ...], threads: int
+    ) -> None:
         self._begun.add(number)
+        self._from_gpu[number] += work.gpu
         self._hashes[number] = tuple(Sha256(column.digest or "") for column in rows)
         if self._identity is not None:
             # Retain the examples as evidence: any microbatch may become part of an audit while it is being computed.
@@ -180,6 +187,7 @@ class LocalStep:
 
         def finished(result: tasks.MicrobatchDone) -> None:
             self._listener.computed += 1
+            self._from_gpu[number] -= work.gpu and not result.gpu
             if new := number in self._begun and number not in self._computed:
                 squares, metrics = dict(result.squares), self._definition.metrics
                 self._computed[number] = m.Computed(
@@ -188,13 +196,22 @@ class LocalStep:
                     squares=tuple(squares[each.name] for each in metrics if each.type == "activation_rms"),
                     finite=result.finite,
                     seconds=result.seconds,
+                    gpu=result.gpu,
                 )
                 self._unreported.append(number)
                 if result.finite and all(map(math.isfinite, result.losses)):
                     self._uncredited.add(number)
             self._listener.advance(report=new and len(self._computed) == len(self._begun) and not self._examples)
 
-        task = tasks.Microbatch(step=self.step, microbatch=number, columns=rows, valid_targets=self._valid(work))
+        task = tasks.Microbatch(
+            step=self.step,
+            microbatch=number,
+            columns=rows,
+            valid_targets=self._valid(work),
+            gpu=work.gpu,
+            gpu_failure=process.gpu_failure or work.gpu_failure,
+            threads=threads,
+        )
         process.run(task).ask(finished)
 
     def _valid(self, work: m.Work) -> tuple[int, ...]:
@@ -225,6 +242,7 @@ class LocalStep:
         numbers = sorted(local_sum.microbatches)
         rows, losses = tuple(self._hashes[n] for n in numbers), tuple(self._computed[n].losses for n in numbers)
         squares, identity = tuple(signable(self._computed[n].squares) for n in numbers), self._identity
+        from_gpu = any(self._from_gpu[n] > 0 for n in numbers)
         task = tasks.WriteSum(step=work.step, slices=work.slices, digests=identity is not None)
         written: tasks.Sliced = await process.run(task)
         local_sum.shards = self._exchange.written(work.step, written.slices)
@@ -234,7 +252,7 @@ class LocalStep:
                 session=work.session,
                 step=work.step,
                 version=work.version,
-                numeric_class=identity.numeric_class,
+                numeric_class=GPU_CLASS if from_gpu else identity.numeric_class,
                 microbatches=ranges(numbers),
                 valid_targets=self._valid(work),
                 rows=rows,

@@ -53,8 +53,10 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         if self._fence.refuses(ticket.owner, session, ticket.epoch) or (known and known.ticket.epoch > ticket.epoch):
             return
         if known is not None and not known.refusal:
-            known.renew(ticket)
-            return
+            if self._processes.worker_of(known.ticket.numeric_class) == self._processes.worker_of(ticket.numeric_class):
+                known.renew(ticket)
+                return
+            known.end()  # The session has moved to another numeric class.
         self.pop(session, None)
         missing = 0
         try:

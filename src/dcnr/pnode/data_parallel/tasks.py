@@ -81,6 +81,12 @@ class Microbatch:
     """The microbatch's examples: one tensor for each dataset column in ``Opened.columns``."""
     valid_targets: tuple[int, ...]
     """Number of valid targets for each loss, counted over the whole step."""
+    gpu: bool = False
+    """Whether the PNode's GPU may compute the microbatch."""
+    gpu_failure: str = ""
+    """Why the GPU is not to be used again in this session, as its owner or an earlier worker process has found; '' = it is."""
+    threads: int = 1
+    """Number of microbatches for which the CPU has memory. More may be in flight for a GPU."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +97,12 @@ class MicrobatchDone:
     """(metric name, sum of squares) for each activation that a metric of the model names."""
     finite: bool
     seconds: float
+    gpu: bool = False
+    """Whether the GPU has computed the microbatch."""
+    gpu_lanes: int = 0
+    """Number of microbatches in flight that keep the GPU busy; 0 = it is not used."""
+    gpu_failure: str = ""
+    """Why the CPU has taken over from the GPU; '' = it has not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +181,28 @@ class Unusable:
     part: int
     """Index in ``AddSlices.parts`` of the gradient shard that the reducer could not add. Several entries may name the same object."""
     reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompareSums:
+    """Measure the distance of another PNode's sum of an open step from this PNode's own, for an audit. Result: :class:`Compared`.
+
+    It fails if a shard is missing, is another one, or has another digest than its contributor has signed.
+    """
+
+    step: int
+    microbatches: Microbatches
+    own: tuple[Sha256, ...]
+    claimed: tuple[Sha256, ...]
+    digests: tuple[Sha256, ...]
+    loss: float
+    """Mean loss of the sum's examples, on which the tolerance depends."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Compared:
+    distance: float
+    """Distance of two gradient sums, as a multiple of the tolerance."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -281,7 +315,7 @@ _KINDS: dict[str, type[Any]] = {
     kind.__name__: kind
     for kind in (
         *(Share, Open, Opened, Microbatch, MicrobatchDone, Credit, Credited, Forget),
-        *(WriteSum, Written, Sliced, AddSlices, Unusable, AddSum, Gathered),
+        *(WriteSum, Written, Sliced, AddSlices, Unusable, CompareSums, Compared, AddSum, Gathered),
         *(UpdateModel, ModelUpdated, ApplyUpdate, Applied, WriteStates, StatesWritten, WriteWeights),
         *(Close, Closed, Measure, Measured),
     )

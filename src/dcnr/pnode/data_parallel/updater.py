@@ -107,7 +107,9 @@ class UpdaterHost(Host):
 
     def begin(self) -> None:
         super().begin()
-        process = self.processes.begin(self.session, updates=True, delay=self.recipe.delay, cut=self._cut)
+        process = self.processes.begin(
+            self.session, updates=True, delay=self.recipe.delay, cut=self._cut, numeric_class=self.tickets.numeric_class
+        )
         self._process = self._snapshots.process = process
         self._admit(self.tickets.shelf_token)
         self.loading.begin()

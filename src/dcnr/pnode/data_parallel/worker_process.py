@@ -17,8 +17,8 @@ from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
 from dcnr.pnode.jobs import Ids
 
-WORKER = 1
-"""Index, in ``Compute`` effects, of the worker that runs the data-parallel tasks."""
+WORKER, PORTABLE_WORKER = 1, 2
+"""Indexes, in ``Compute`` effects, of the workers for the PNode's ``contributing_class`` and ``portable_class``. One runs at a time."""
 Restarted = Callable[[SessionId, str], None]
 """Callback for the restart of a worker process, with the session ('' = none) and the reason."""
 
@@ -45,10 +45,15 @@ class ModelProcess:
         updates: bool,
         delay: int,
         cut: GroupPartition | None,
+        worker: int,
         processes: ModelProcessManager,
     ) -> None:
         """``updates``: the process also holds the optimizer state. ``delay`` is the recipe's. ``cut`` is set if a group holds the model."""
         self.cut = cut
+        self.worker = worker
+        self.gpu_lanes = 0
+        """Number of microbatches in flight that keep the GPU busy; 0 = it is not used."""
+        self.gpu_failure = ""
         self.session = session
         self.updates = updates
         self.delay = delay
@@ -68,7 +73,7 @@ class ModelProcess:
         """While the worker process changes its weights, the last step whose microbatches that aborts (inf = all); otherwise 0."""
 
     def run(self, task: tasks.Task) -> Asked[Any]:
-        """Returns an awaitable for a task's result. A failure ends the process, except in ``AddSlices``, whose result is then the reason."""
+        """Returns an awaitable for a task's result. A failure ends the process, except that the result of ``AddSlices`` and ``CompareSums`` is then the reason."""
         return Asked(lambda then: self._processes.submit(self, task, then))
 
     def has_capacity(self, threads: int) -> bool:
@@ -106,8 +111,19 @@ class ModelProcessManager:
     """Assigns the worker process to one session at a time, and routes its tasks and results. Effects are appended to ``out``."""
 
     def __init__(
-        self, threads: int, group: MachineGroup, ids: Ids, out: list[Effect], restarted: Restarted = lambda *_: None
+        self,
+        threads: int,
+        group: MachineGroup,
+        ids: Ids,
+        out: list[Effect],
+        restarted: Restarted = lambda *_: None,
+        portable_class: str = "",
     ) -> None:
+        self._portable_class = portable_class
+        self._gpu_failure: dict[SessionId, str] = {}
+        """Why the GPU has failed in the newest session in which it has. That outlasts the worker process."""
+        self._worker = WORKER
+        """The worker that got the newest task."""
         self.group = group
         self._restarted = restarted
         self.threads = threads
@@ -124,16 +140,30 @@ class ModelProcessManager:
         """Tasks that are held back until the worker process has finished closing."""
 
     def begin(
-        self, session: SessionId, *, updates: bool, delay: int = 0, cut: GroupPartition | None = None
+        self,
+        session: SessionId,
+        *,
+        updates: bool,
+        delay: int = 0,
+        cut: GroupPartition | None = None,
+        numeric_class: str = "",
     ) -> ModelProcess:
         """Assigns the worker process to a session, whose first task must be ``Open``. The previous session loses its state."""
-        before, process = self.current, ModelProcess(session, updates=updates, delay=delay, cut=cut, processes=self)
-        self.current = process
+        before, worker = self.current, self.worker_of(numeric_class)
+        process = self.current = ModelProcess(
+            session, updates=updates, delay=delay, cut=cut, worker=worker, processes=self
+        )
+        process.gpu_failure = self._gpu_failure.get(session, "")
         # Microbatches do not wait for other tasks, so one of another session could begin after the model of this one is open.
-        if any(each and each.computing and each.session != session for each, _, _ in self._tasks.values()):
+        busy = any(each and each.computing and each.session != session for each, _, _ in self._tasks.values())
+        if busy or worker != self._worker:
             self._close()
         self._lose(before, "")
         return process
+
+    def worker_of(self, numeric_class: str) -> int:
+        """Returns the worker that computes in the numeric class that a ticket names."""
+        return PORTABLE_WORKER if numeric_class and numeric_class == self._portable_class else WORKER
 
     def end(self, reason: str = "") -> None:
         """Closes the worker process and notifies the listeners. ``reason`` is the failure; '' = there was none."""
@@ -167,13 +197,13 @@ class ModelProcessManager:
             if self._closing:
                 self._held.append((process, task, then))
             else:
-                self._tasks_sent = True
+                self._tasks_sent, self._worker = True, process.worker
                 self._send(task, process, then)
 
     def _send(self, task: tasks.Task, process: ModelProcess | None, then: Callable[[Any], None]) -> None:
         number = self._ids.next()
         self._tasks[number] = process, task, then
-        self._out.append(Compute(task=number, worker=WORKER, what=task))
+        self._out.append(Compute(task=number, worker=self._worker, what=task))
 
     def _closed(self) -> None:
         """Submits the held-back tasks. The worker process accepts none between ``Close`` and its result."""
@@ -202,10 +232,13 @@ class ModelProcessManager:
         if process.ended:
             return
         if isinstance(event, Computed):
+            if isinstance(done := event.result, tasks.MicrobatchDone):
+                process.gpu_lanes, process.gpu_failure = done.gpu_lanes, done.gpu_failure
+                self._gpu_failure = {process.session: done.gpu_failure} if done.gpu_failure else self._gpu_failure
             then(event.result)
         elif hung:
             self.end(hung)
-        elif isinstance(task, tasks.AddSlices):
+        elif isinstance(task, tasks.AddSlices | tasks.CompareSums):
             then(event.reason or "it has failed")
         elif not over:
             self.end(event.reason)

@@ -34,6 +34,16 @@ _CHANNEL = [
     ("grpc.ssl_target_name_override", TLS_NAME),
     _PATIENCE,
 ]
+_PORTABLE = "dcnr-portable"
+"""Key in the trailing metadata of a leader's refusal, which is 1 if its group computes with the portable kernels."""
+
+
+class GroupRefused(Refused):
+    """A leader's refusal of a machine. ``portable``: whether the group computes with the portable kernels."""
+
+    def __init__(self, message: str, portable: bool) -> None:
+        super().__init__(message)
+        self.portable = portable
 
 
 class GroupCredentials:
@@ -83,7 +93,8 @@ class Leader:
 
     async def _lend(self, offer: GroupOffer, context: Any) -> AsyncIterator[GroupWelcome]:
         if reason := self._obstacle(offer):
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
+            portable = self._own.contributing_class == self._own.portable_class
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason, ((_PORTABLE, str(int(portable))),))
         address = join_address(str(transport.caller_address(context)), offer.port)
         member = Member(address=address, memory_bytes=offer.memory_bytes, threads=offer.threads, gflops=offer.gflops)
         async with grpc.aio.secure_channel(address, self._secret.client, _CHANNEL) as back:
@@ -111,8 +122,8 @@ class Leader:
         if offer.numeric_class != own.contributing_class:
             return (
                 f"the bits would differ: its numeric class is {own.contributing_class[:8]}, that of this machine "
-                f"{offer.numeric_class[:8]}. Install the same DCNR and torch on both, and for CPUs of different types use "
-                "`dcnr pnode --portable` on both"
+                f"{offer.numeric_class[:8]}. Install the same DCNR and torch on both, and for x86 CPUs of different types start "
+                "the leader with --portable"
             )
         if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features}:
             return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
@@ -211,7 +222,8 @@ def lend(
     except grpc.RpcError as error:
         reason = call.details() or ""
         if call.code() == grpc.StatusCode.FAILED_PRECONDITION:
-            raise Refused(f"the leader at {leader} refuses this machine: {reason}") from error
+            portable = any(pair[0] == _PORTABLE and pair[1] == "1" for pair in call.trailing_metadata() or ())
+            raise GroupRefused(f"the leader at {leader} refuses this machine: {reason}", portable) from error
         if "CERTIFICATE_VERIFY_FAILED" in reason:
             raise Refused(f"the program at {leader} does not have this secret: use what the leader prints") from error
         raise Unreachable(reason) from error

@@ -46,6 +46,7 @@ const Machine = ({ machine, id, total }) => html`
     <${Facts} rows=${[
       ["Group", machine.members > 0 && `It leads ${count(machine.members, "other machine")}, whose threads and memory are included`],
       ["Threads", number(machine.threads)],
+      ["GPU", machine.gpu && `${machine.gpu}, ${bytes(machine.gpu_bytes)}, for sessions with --exact mixed`],
       ["Memory free", bytes(machine.free_bytes)],
       ["Uplink", machine.upload_source ? `Sends ${number(Math.round(machine.upload_bytes_per_s / 12500) / 10)} Mbit/s, ${UPLINK_SOURCES[machine.upload_source]}` : "Not known to be slower than a local network"],
       ["Trust", TRUST[machine.trust]],

@@ -14,7 +14,7 @@ const STATES = { running: "Training", starting: "Starting", recovering: "Recover
 function Training({ session, state, live }) {
   const { data: model } = useAsked(`api/v1/sessions/${session.id}/model`);
   const size = model && `${amount(model.vnodes.reduce((sum, vnode) => sum + vnode.parameters, 0))} parameters`;
-  const about = [session.name !== session.model && `model ${session.model}`, size, session.dataset_name && `dataset ${session.dataset_name}`];
+  const about = [session.name !== session.model && `model ${session.model}`, size, session.dataset_name && `dataset ${session.dataset_name}`, session.settings.exact?.startsWith("mixed") && session.settings.exact];
   const curves = [{ label: "training", colour: 0, points: session.losses }];
   if (Object.keys(session.validations).length) curves.push({ label: "validation", colour: 3, points: session.validations, marks: true });
   const soon = isOngoing(session) && "…";

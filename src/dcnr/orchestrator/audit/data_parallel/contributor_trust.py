@@ -50,6 +50,11 @@ class ContributorTrust:
         """Per contributor, the credit that is not in the ledger yet."""
         self._settled_at = session.effects.now
         self._doubts: dict[PeerId, list[Instant]] = {}
+        self._forgiven: dict[PeerId, Instant] = {}
+        self._unchecked: dict[PeerId, int] = {}
+        """Per trusted contributor, the first step since its last passed audit in which its gradients were applied."""
+        self._faulty_gpus: dict[PeerId, int] = {}
+        """Contributors whose GPUs this session no longer uses, with the step in which a sum exceeded the tolerance."""
 
     def is_untrusted(self, peer: PeerId) -> bool:
         """Whether no operator certifies a PNode, so that its sums may be wrong on purpose."""
@@ -64,11 +69,24 @@ class ContributorTrust:
             return Quota()
         return Quota(peers={peer for peer in peers if not self.auditors.is_proven(peer)}, most=count * percent // 100)
 
-    def drawn(self, peers: Iterable[PeerId], step: int) -> set[PeerId]:
-        """Draw the contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits."""
+    def may_use_gpu(self, peer: PeerId) -> bool:
+        node = self._session.effects.nodes.get(peer)
+        offered = node is not None and bool(node.capabilities.accelerator)
+        return offered and self._session.recipe.mixed and peer not in self._faulty_gpus
+
+    def gpu_failure(self, peer: PeerId) -> str:
+        return f"its sum of step {self._faulty_gpus[peer]} exceeded the tolerance" if peer in self._faulty_gpus else ""
+
+    def drawn(self, peers: Iterable[PeerId], trusted: Mapping[PeerId, float], step: int) -> set[PeerId]:
+        """Draw the contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits.
+
+        Unless they are suspected, ``trusted`` ones are only checked for faulty hardware: at the lowest audit rate, times their value.
+        """
         share = int(self._session.effects.draw_key(), 16) / 2**128
         audit_all = step <= self._all_until or step == self._session.recipe.steps
-        return {peer for peer in peers if audit_all or share < self.auditors.rate(peer)}
+        floor, rate = self._session.effects.limits.audit_floor, self.auditors.rate
+        checked = {peer for peer, factor in trusted.items() if rate(peer) >= 1 or share < floor * factor}
+        return checked | {peer for peer in peers if audit_all or share < rate(peer)}
 
     # --- what has counted -----------------------------------------------------------------------------------
 
@@ -98,6 +116,8 @@ class ContributorTrust:
                 self.auditors.settle(filter(None, (before, replace(work, result=PASSED, auditors=tuple(passed[peer])))))
             else:
                 self._credit[peer] = replace(before, last=step, flops=before.flops + work.flops) if before else work
+            if not self.is_untrusted(peer):
+                self._unchecked[peer] = step + 1 if peer in passed else self._unchecked.get(peer, step)
             if self.is_untrusted(peer) and (
                 peer in self._unaudited or all(map(self.is_untrusted, passed.get(peer, ())))
             ):
@@ -140,7 +160,7 @@ class ContributorTrust:
         """Record and exclude a contributor whose sum two auditors have found to be wrong."""
         names = " and ".join(auditor[:12] for auditor in auditors)
         reason = f"PNode {peer[:12]} computed a wrong sum of gradients, as PNodes {names} have found"
-        wrong = replace(self._wrong([peer], step, reason), peer=peer, evidence=evidence)
+        wrong = replace(self._caught(peer, step, reason), peer=peer, evidence=evidence)
         self._credit.pop(peer, None)
         self.auditors.settle([replace(self._work(peer, step, 0, FAILED), auditors=tuple(auditors), evidence=evidence)])
         self._exclude(peer, wrong)
@@ -152,6 +172,24 @@ class ContributorTrust:
         )
         self.auditors.suspect(peer)
         self._exclude(peer, self._wrong([peer], step, reason))
+
+    def forgives(self, peer: PeerId) -> bool:
+        """Whether a discarded sum that rounding may explain has no further consequence than closer audits. That holds once an hour."""
+        effects = self._session.effects
+        before, self._forgiven[peer] = self._forgiven.get(peer), effects.now
+        self.auditors.suspect(peer)
+        return before is None or effects.now - before >= effects.limits.quarantine_first_s
+
+    def gpu_differs(self, peer: PeerId, step: int) -> None:
+        """Go on without the GPU of a contributor whose sum exceeded the tolerance, and recompute what it may have spoiled. It is not
+        accused, unless it goes on using that GPU."""
+        reason = f"the GPU of PNode {peer[:12]} computed a sum of gradients beyond the tolerance, so its CPU takes over"
+        wrong = self._caught(peer, step, reason)
+        self.auditors.suspect(peer)
+        if self._faulty_gpus.setdefault(peer, step) + self._session.recipe.delay < step:
+            self._exclude(peer, wrong)
+        elif wrong.unproven:
+            self._corrections.roll_back(wrong)
 
     def doubt(self, peer: PeerId) -> None:
         """Record a strike against an untrusted contributor for a delay or a bad report. Two within an hour exclude it from the session."""
@@ -174,6 +212,15 @@ class ContributorTrust:
         since = min(self._unaudited[peer].since for peer in peers)
         self._corrections.roll_back(replace(wrong, unproven=since))
         return True
+
+    def _caught(self, peer: PeerId, step: int, reason: str) -> WrongResult:
+        """The rollback for a wrong sum of one contributor. A trusted one's sums are in doubt since its last passed audit."""
+        if (since := self._unchecked.pop(peer, step)) < step:
+            self._unaudited.setdefault(peer, _Unaudited(first=since, since=since))
+        wrong = self._wrong([peer], step, reason)
+        if not self.is_untrusted(peer):
+            self._unaudited.pop(peer, None)
+        return wrong
 
     def _wrong(self, peers: Sequence[PeerId], step: int, reason: str) -> WrongResult:
         """The rollback for wrong sums of ``peers``: to before their first unaudited steps or, if no such checkpoint is left, their newest."""
@@ -202,5 +249,6 @@ class ContributorTrust:
         base = self._session.state.base.step
         self.settle()
         self._unaudited = {peer: record for peer, record in self._unaudited.items() if record.first <= base}
+        self._unchecked = {peer: since for peer, since in self._unchecked.items() if since <= base}
         for record in self._unaudited.values():
             record.since = record.since if record.since <= base else 0

@@ -1,4 +1,4 @@
-"""Audits of the gradient sums that untrusted contributors sign in one data-parallel step.
+"""Audits of the gradient sums of one data-parallel step: those of untrusted contributors and, rarely, of trusted ones.
 
 When all sums are signed, a random draw decides whose are recomputed. That overlaps with the reduction, uses the weights that everybody
 still has, and the updaters wait for the result. So a sum that fails its audit is never applied.
@@ -6,8 +6,10 @@ still has, and the updaters wait for the result. So a sum that fails its audit i
 
 from __future__ import annotations
 
+import heapq
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -16,20 +18,26 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.machine import Instant
+from dcnr.orchestrator.audit.data_parallel.comparison import Finding, SignedSum, agree, fetch, finding, measure, verdict
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.data_parallel.evidence import evidence_of, with_objects
 from dcnr.orchestrator.audit.data_parallel.schedule import SLOWER, DrawnSum, least_rate, schedule
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.contributors import Contributor, updaters_class
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.data_parallel.transfers import TransferOrders
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges
-from dcnr.trust.sums import SumReceipt, WrongSum
-from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
+from dcnr.trust.sums import GPU_CLASS, SumReceipt, WrongSum
+from dcnr.trust.tolerance import may_be_rounding
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 
 AUDITORS_MOST = 4
 """Maximum number of auditors that recompute one gradient sum. If they reach no verdict, the sum is discarded."""
+UNCOMPARED_MOST = 2
+"""Number of auditors that could not compare their sums with the audited one, after which no other is asked."""
+_NOT_PASSED = "its sum has not passed an audit"
 
 
 class AuditedStep(Protocol):
@@ -42,6 +50,14 @@ class AuditedStep(Protocol):
     def speeds(self) -> dict[PeerId, Throughput]:
         """The speed of each contributor that has the step's weights."""
 
+    def contributor(self, peer: PeerId) -> Contributor | None: ...
+
+    def holders(self, microbatches: Ranges) -> Sequence[PeerId] | None:
+        """A PNode that has each shard of a sum that is not void; ``None`` = they are on their way."""
+
+    def fail(self, reason: str) -> None:
+        """Roll the session back, or end it if this step has failed before."""
+
     def weights(self) -> tuple[PeerId, m.Weights] | None:
         """An updater and the newest full weights that it has published, for evidence. ``None`` = they had to be requested first."""
 
@@ -51,18 +67,13 @@ class AuditedStep(Protocol):
     def leave_out(self, peer: PeerId, reason: str) -> None: ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SignedSum:
-    """The receipt of a gradient sum, parsed and as signed."""
-
-    receipt: SumReceipt
-    signed: m.Signed
-
-
 @dataclass(slots=True, kw_only=True)
 class _Audit:
     claimed: SignedSum
-    found: list[SignedSum] = field(default_factory=list)
+    found: list[Finding] = field(default_factory=list)
+    computed: SignedSum | None = None
+    """The sum of the current auditor, once it has signed it."""
+    uncompared: int = 0
     asked: list[PeerId] = field(default_factory=list)
     scheduled: PeerId | None = None
     """The PNode that is to be the first auditor."""
@@ -85,13 +96,10 @@ class StepAudit:
         trust: ContributorTrust,
         orders: TransferOrders,
     ) -> None:
-        self._session, self._step, self._assignment, self._trust, self._orders = (
-            session,
-            step,
-            assignment,
-            trust,
-            orders,
-        )
+        self._session, self._step, self._assignment, self._trust = session, step, assignment, trust
+        self._orders = orders
+        self._trusted_sums: dict[Ranges, WrittenSum] = {}
+        """Sums of trusted contributors before the draw. Only the receipts of those that are drawn are verified."""
         self._undrawn: dict[Ranges, SignedSum] = {}
         self._audits: dict[Ranges, _Audit] = {}
         self.passed: dict[Ranges, Sequence[PeerId]] = {}
@@ -104,7 +112,7 @@ class StepAudit:
 
     @property
     def busy(self) -> bool:
-        return bool(self._audits or self._undrawn)
+        return bool(self._audits or self._undrawn or self._trusted_sums)
 
     def end(self) -> None:
         """Stop all audits. A failed audit still convicts, without the objects of its evidence, after the step's end has been handled."""
@@ -122,30 +130,37 @@ class StepAudit:
         receipt = SumReceipt.open(written.receipt[0], session.effects.verify)
         valid = {cost.vnode: cost.count for cost in session.batches.valid_targets(assignment.step)}
         counts = tuple(valid[cost.node_id] for cost in session.network.definition.costs)
-        numeric_class = next(iter(session.state.placement.values())).numeric_class
-        task = session.id, assignment.step, self._step.version, numeric_class, written.microbatches, counts
-        if (receipt.peer, receipt.task, len(receipt.digests)) != (written.peer, task, assignment.shards):
+        task = session.id, assignment.step, self._step.version, written.microbatches, counts
+        admitted = session.recipe.mixed or receipt.numeric_class == updaters_class(session)
+        signed = receipt.peer, receipt.task, len(receipt.digests)
+        if not admitted or signed != (written.peer, task, assignment.shards):
             raise ProtocolError("it has signed another sum than it was to compute")
         measures = sum(metric.type == "activation_rms" for metric in session.network.definition.metrics)
         if not all(len(losses) == len(counts) and all(map(math.isfinite, losses)) for losses in receipt.losses):
             raise ProtocolError("it has not signed a finite loss of each cost")
         if not all(len(each) == measures and all(0 <= one < math.inf for one in each) for each in receipt.squares):
             raise ProtocolError("it has not signed each measure of the activations")
-        return SignedSum(receipt=receipt, signed=written.receipt[0])
+        return SignedSum(receipt=receipt, signed=written.receipt[0], shards=written.shards)
 
     def take(self, signed: SignedSum) -> None:
         """Enter an untrusted contributor's sum into the next audit draw."""
         self._undrawn[signed.receipt.microbatches] = signed
 
+    def take_trusted(self, written: WrittenSum) -> None:
+        """Enter a trusted contributor's sum into the next audit draw, if it is signed, as in a community."""
+        if written.receipt:
+            self._trusted_sums[written.microbatches] = written
+
     def computed(self, signed: SignedSum) -> None:
         """Record the sum that an auditor has recomputed."""
         audit = self._audits.get(signed.receipt.microbatches)
         if audit is not None and audit.asked[-1:] == [signed.receipt.peer]:
-            audit.found.append(signed)
+            audit.computed = signed
 
     def void(self, microbatches: Ranges) -> None:
         """Discard a gradient sum. Its microbatches are reassigned when its audit, if it has one, is over."""
         self._undrawn.pop(microbatches, None)
+        self._trusted_sums.pop(microbatches, None)
         self.passed.pop(microbatches, None)
         if microbatches in self._audits:
             self._audits[microbatches].void = True
@@ -160,20 +175,50 @@ class StepAudit:
         waiting, self._waiting = self._waiting, []
         for then in waiting:
             then(None)
-        if self._undrawn and self._assignment.complete:
-            sums, self._undrawn = self._undrawn, {}
-            drawn = self._trust.drawn(dict.fromkeys(each.receipt.peer for each in sums.values()), self._assignment.step)
+        if (self._undrawn or self._trusted_sums) and self._assignment.complete:
+            sums, trusted, self._undrawn, self._trusted_sums = self._undrawn, self._trusted_sums, {}, {}
+            peers = dict.fromkeys(each.receipt.peer for each in sums.values())
+            drawn = self._trust.drawn(
+                peers, self._checkable({each.peer for each in trusted.values()}), self._assignment.step
+            )
+            for key, written in trusted.items():
+                with suppress(ProtocolError):
+                    sums |= {key: self.read(written)} if written.peer in drawn else {}
             audits = {key: _Audit(claimed=each) for key, each in sums.items() if each.receipt.peer in drawn}
             self._audits |= audits
             self._newcomers |= {peer for peer in drawn if not self._trust.auditors.is_proven(peer)}
             for audit in self._schedule(list(audits.values())):
                 self._flows.start(self._audit(audit))
 
+    def _checkable(self, peers: Collection[PeerId]) -> dict[PeerId, float]:
+        """Those of these trusted contributors that another trusted one can audit, each with that one's relative speed, at most 1. A
+        contributor that is faster than its auditors is drawn that much less often, because the step waits for them."""
+        trusted = (peer for peer in self._speeds if not self._trust.is_untrusted(peer))
+        fastest = heapq.nlargest(2, trusted, key=lambda peer: self._speeds[peer].rate)
+        return {
+            peer: min(self._speeds[auditor].rate / own.speed.rate, 1.0)
+            for peer in peers
+            if (own := self._step.contributor(peer))
+            and (auditor := next((each for each in fastest if each != peer), None))
+        }
+
+    def _barred(self, audit: _Audit) -> list[PeerId]:
+        """The contributors that cannot be the first auditor of a sum. That of a trusted PNode is trusted, and of another operator if
+        there is one."""
+        peer, nodes = audit.claimed.receipt.peer, self._session.effects.nodes
+        if self._trust.is_untrusted(peer):
+            return audit.asked
+        operators = {
+            each: nodes[each].operator if each in nodes else "" for each in self._speeds if each not in audit.asked
+        }
+        barred = {"", nodes[peer].operator} if set(operators.values()) - {"", nodes[peer].operator} else {""}
+        return [*audit.asked, *(each for each, operator in operators.items() if operator in barred)]
+
     def _schedule(self, audits: list[_Audit]) -> list[_Audit]:
         """Choose the first auditor of each audit. Returns the audits in the order in which they are to begin."""
         trust, effects, workloads = self._trust, self._session.effects, self._assignment.workloads
         speeds = {peer: speed for peer, speed in self._speeds.items() if peer in workloads}
-        receipts = ((audit.claimed.receipt, audit.asked) for audit in audits)
+        receipts = ((audit.claimed.receipt, self._barred(audit)) for audit in audits)
         chosen = schedule(
             [DrawnSum(one.peer, len(one.rows), one.peer in self._newcomers, asked) for one, asked in receipts],
             speeds,
@@ -195,23 +240,19 @@ class StepAudit:
     # --- an audit -------------------------------------------------------------------------------------------
 
     async def _audit(self, audit: _Audit) -> None:
-        claimed, trust, step = audit.claimed.receipt, self._trust, self._assignment.step
-        while not (result := self._verdict(audit)) and (auditor := await self._find(audit)) is not None:
-            await self._compute(audit, auditor)
-        others = [each for each in audit.found if each.receipt.result != claimed.result]
-        trusted = next((each for each in others if not trust.is_untrusted(each.receipt.peer)), None)
+        claimed, trust = audit.claimed.receipt, self._trust
+        while not (result := verdict(claimed.peer, audit.found, trust.is_untrusted)) and (
+            auditor := await self._find(audit)
+        ):
+            await self._ask(audit, auditor)
+        others = [each for each in audit.found if each.differs]
+        trusted = [each for each in others if not trust.is_untrusted(each.receipt.peer)]
         auditors = [each.receipt.peer for each in audit.found]
         size_bytes = 0
-        if result == FAILED:
-            assert trusted is not None
-            agreeing = [each.signed for each in others if each.receipt.result == trusted.receipt.result]
-            audit.wrong = evidence_of(self._session, audit.claimed.signed, agreeing)
-            trust.auditors.archive.expect_sum(shared(self._session.id))
-            while (weights := self._step.weights()) is None:
-                await self._changed()
-            audit.wrong, size_bytes = await with_objects(
-                self._session, self._orders, self._flows, audit.wrong, trusted.receipt, weights
-            )
+        excused = all(self._may_be_rounding(claimed, each) for each in others)
+        if result == FAILED and not excused:
+            witness = max(trusted, key=lambda one: (sum(agree(one, other) for other in others), one.has_claimed))
+            size_bytes = await self._collect(audit, witness, [each.signed for each in others if agree(witness, each)])
         del self._audits[claimed.microbatches]
         if audit.void:
             self._assignment.void(claimed.microbatches)
@@ -219,17 +260,96 @@ class StepAudit:
             self.passed |= {} if audit.void else {claimed.microbatches: auditors}
             trust.auditors.suspect(*(each.receipt.peer for each in others))
             self._emit(claimed, PASSED, auditors)
-            return
-        self._step.refuse(claimed.peer, "its sum has not passed an audit", doubt=False)
-        if audit.wrong is not None:
+        elif audit.wrong is not None:
+            self._step.refuse(claimed.peer, _NOT_PASSED, doubt=False)
             self._convict(audit.wrong, size_bytes)
-        elif trusted is not None:
-            self._emit(
-                claimed, UNAUDITED, auditors, "a trusted PNode got another result, and no other one could decide"
-            )
-            trust.contradicted(claimed.peer, step, trusted.receipt.peer)
-        else:
+        elif trusted:
+            self._contradicted(claimed, trusted[0].receipt.peer, auditors, excused=excused)
+        elif trust.is_untrusted(claimed.peer):
+            self._step.refuse(claimed.peer, _NOT_PASSED, doubt=False)
+            trust.auditors.suspect(*[claimed.peer] * bool(audit.uncompared))
             self._emit(claimed, UNAUDITED, auditors, "no trusted PNode could compute it, so it does not count")
+
+    def _may_be_rounding(self, claimed: SumReceipt, found: Finding) -> bool:
+        reported = found.receipt.reported_distance(claimed, self._assignment.count)
+        return not found.receipt.shares_bits(claimed) and may_be_rounding(
+            self._session.network, gpu=claimed.numeric_class == GPU_CLASS, reported=reported, measured=found.distance
+        )
+
+    async def _ask(self, audit: _Audit, auditor: PeerId) -> None:
+        """Let an auditor recompute a sum, and record what it finds. In a mixed session, it measures the distance if the bits differ."""
+        claimed, count, distance = audit.claimed.receipt, self._assignment.count, None
+        fetched: list[bool] = []
+        # An auditor of another numeric class downloads the sum while it computes.
+        if early := self._session.recipe.mixed and not self._has_class(claimed.numeric_class, auditor):
+            self._flows.start(self._fetch(audit, auditor), fetched.append)
+        if (own := await self._compute(audit, auditor)) is None:
+            return
+        if self._session.recipe.mixed and own.receipt.result != claimed.result:
+            while early and not fetched:
+                await self._changed()
+            if (fetched[0] if early else await self._fetch(audit, auditor)) and auditor in self._speeds:
+                distance = await measure(self._orders, audit.claimed, own, count)
+        if own.receipt.numeric_class == GPU_CLASS or (found := finding(claimed, own, distance, count)) is None:
+            audit.uncompared += 1
+        else:
+            audit.found.append(found)
+
+    async def _fetch(self, audit: _Audit, auditor: PeerId) -> bool:
+        """Let an auditor download the audited sum from its contributor, or else from its reducers, so that a liar cannot withhold it when
+        it is drawn. Returns whether it has."""
+        claimed, effects = audit.claimed, self._session.effects
+        upload_s = (
+            effects.nodes.upload_s(claimed.receipt.peer, sum(each.size_bytes for each in claimed.shards))
+            if claimed.receipt.peer in effects.nodes
+            else 0.0
+        )
+
+        async def fetched(holders: Sequence[PeerId]) -> bool:
+            known = all(peer in effects.nodes for peer in (auditor, *holders))
+            return known and await fetch(self._orders, self._flows, auditor, claimed, holders)
+
+        if await fetched([claimed.receipt.peer] * len(claimed.shards)):
+            return True
+        until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * upload_s)
+        while not audit.void and not effects.reached(until):
+            if holders := self._step.holders(claimed.receipt.microbatches):
+                return await fetched(holders)
+            await self._changed()
+        return False
+
+    async def _collect(self, audit: _Audit, witness: Finding, agreeing: Sequence[m.Signed]) -> int:
+        """Build the evidence of a failed audit, whose objects the trusted ``witness`` and an updater upload. Returns their size."""
+        audit.wrong = evidence_of(self._session, audit.claimed.signed, agreeing)
+        self._trust.auditors.archive.expect_sum(shared(self._session.id))
+        while (weights := self._step.weights()) is None:
+            await self._changed()
+        shards = audit.claimed.shards if witness.has_claimed else ()
+        audit.wrong, size_bytes = await with_objects(
+            self._session, self._orders, self._flows, audit.wrong, witness.receipt, weights, shards
+        )
+        return size_bytes
+
+    def _contradicted(self, claimed: SumReceipt, by: PeerId, auditors: Sequence[PeerId], *, excused: bool) -> None:
+        """Discard a sum that a trusted auditor has contradicted, although nobody is accused. ``excused``: rounding may explain it."""
+        trust, peer = self._trust, claimed.peer
+        self._step.refuse(peer, _NOT_PASSED, doubt=False)
+        if claimed.numeric_class == GPU_CLASS:
+            self._emit(claimed, UNAUDITED, auditors, "its GPU's sum exceeds the tolerance, so its CPU takes over")
+            trust.gpu_differs(peer, claimed.step)
+            return
+        if excused and trust.forgives(peer):
+            self._emit(claimed, UNAUDITED, auditors, "its sum exceeds the tolerance, as it rarely does by rounding")
+            return
+        self._emit(claimed, UNAUDITED, auditors, "a trusted PNode got another result, and no other one could decide")
+        if trust.is_untrusted(peer):
+            trust.contradicted(peer, claimed.step, by)
+            return
+        trust.auditors.suspect(peer, by)
+        self._step.fail(
+            f"the trusted PNodes {peer[:8]} and {by[:8]} computed different gradients, and no third one could decide: run "
+            "`dcnr doctor --compute` on both"
+        )
 
     def _convict(self, wrong: WrongSum, size_bytes: int) -> None:
         """Archive the evidence of a wrong sum, whose objects have ``size_bytes``, and exclude its contributor."""
@@ -245,30 +365,12 @@ class StepAudit:
         more = {"auditors": list(auditors), "reason": reason, "evidence": evidence}
         self._session.effects.emit("audited", self._session.id, data | more)
 
-    def _verdict(self, audit: _Audit) -> str:
-        """The result of an audit so far; '' = undecided. One trusted auditor that finds no difference is enough to pass."""
-        claimed = audit.claimed.receipt.result
-
-        def is_trusted(each: SignedSum) -> bool:
-            return not self._trust.is_untrusted(each.receipt.peer)
-
-        if any(is_trusted(each) and each.receipt.result == claimed for each in audit.found):
-            return PASSED
-        result = decided(
-            audit.found,
-            lambda each: each.receipt.result != claimed,
-            lambda one, other: one.receipt.result == other.receipt.result,
-            is_trusted,
-        )
-        # Untrusted PNodes, however many, do not outvote a trusted one.
-        return "" if result == PASSED and any(map(is_trusted, audit.found)) else result
-
     async def _find(self, audit: _Audit) -> PeerId | None:
         """Wait for the next auditor: the scheduled one, or else a random idle one, because two untrusted PNodes may belong to the same
         person. After a difference, a trusted one comes first, and one that is behind gets some time for the weights."""
         peer, trust, effects = audit.claimed.receipt.peer, self._trust, self._session.effects
         workloads = self._assignment.workloads
-        while not audit.found and (first := audit.scheduled) is not None:
+        while not audit.found and not audit.uncompared and (first := audit.scheduled) is not None:
             if first in audit.asked or first not in self._speeds or first not in workloads:
                 # It is lost or was too slow, and other audits may wait for it, too.
                 self._schedule([each for each in self._audits.values() if not each.found and not each.running])
@@ -277,15 +379,23 @@ class StepAudit:
             else:
                 await self._changed()
         until = Instant(effects.awake + effects.limits.summing_patience_s)
-        while len(audit.found) < AUDITORS_MOST:
+        while len(audit.found) < AUDITORS_MOST and audit.uncompared < UNCOMPARED_MOST:
             rates = {each: speed.rate for each, speed in self._speeds.items()}
             suitable = [each for each in rates if each != peer and each not in audit.asked and each in workloads]
             trusted = [each for each in suitable if not trust.is_untrusted(each)]
-            if trusted and audit.found and all(trust.is_untrusted(each.receipt.peer) for each in audit.found):
+            doubted = audit.found or audit.uncompared
+            if (trusted and doubted and all(trust.is_untrusted(each.receipt.peer) for each in audit.found)) or (
+                not audit.found and not trust.is_untrusted(peer)
+            ):
                 suitable = trusted
             elif not audit.found:
                 least = self._least_rate(peer)
                 suitable = [each for each in suitable if rates[each] >= least or each in trusted]
+            if any(each.differs and each.receipt.shares_bits(audit.claimed.receipt) for each in audit.found):
+                # Another numeric class could not confirm a difference within the tolerance.
+                suitable = (
+                    list(filter(partial(self._has_class, audit.claimed.receipt.numeric_class), suitable)) or suitable
+                )
             behind = workloads.keys() - {peer, *rates, *audit.asked} if audit.found else ()
             # Nothing is added without a trusted one, either.
             if not suitable and not all(map(trust.is_untrusted, rates)) and (not behind or effects.reached(until)):
@@ -297,12 +407,16 @@ class StepAudit:
             await self._changed()
         return None
 
+    def _has_class(self, numeric_class: str, peer: PeerId) -> bool:
+        contributor = self._step.contributor(peer)
+        return contributor is not None and contributor.numeric_class == numeric_class
+
     def _least_rate(self, audited: PeerId) -> float:
         trusted = (speed.rate for peer, speed in self._speeds.items() if not self._trust.is_untrusted(peer))
         return least_rate(self._speeds.get(audited), max(trusted, default=math.inf))
 
-    async def _compute(self, audit: _Audit, auditor: PeerId) -> None:
-        """Let an auditor recompute a sum, and wait until it has signed it, or is lost or too slow."""
+    async def _compute(self, audit: _Audit, auditor: PeerId) -> SignedSum | None:
+        """Let an auditor recompute a sum. Returns it as signed; ``None`` = the auditor is lost or too slow."""
         effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
         speed = self._speeds[auditor]
         duration_s = speed.duration_s(len(claimed.rows))
@@ -314,11 +428,12 @@ class StepAudit:
         until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * duration_s)
         audit.asked.append(auditor)
         audit.running, speed.progress_at = True, effects.now
-        known, share = len(audit.found), assignment.audit(auditor, claimed.microbatches)
-        while len(audit.found) == known and assignment.audits(auditor, share):
+        audit.computed, share = None, assignment.audit(auditor, claimed.microbatches)
+        while audit.computed is None and assignment.audits(auditor, share):
             if effects.reached(until):
                 self._step.leave_out(auditor, "it takes too long for an audit")
                 break
             await self._changed()
         audit.running = False
         assignment.end_audit(auditor, share)
+        return audit.computed

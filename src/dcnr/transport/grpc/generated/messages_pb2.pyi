@@ -70,7 +70,7 @@ class StepMicrobatch(_message.Message):
     def __init__(self, step: _Optional[int] = ..., microbatch: _Optional[int] = ...) -> None: ...
 
 class Capabilities(_message.Message):
-    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads")
+    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads", "portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes")
     CORES_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ARCHITECTURE_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +90,11 @@ class Capabilities(_message.Message):
     UPLOAD_LIMIT_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
     MEMBER_BYTES_FIELD_NUMBER: _ClassVar[int]
     MEMBER_THREADS_FIELD_NUMBER: _ClassVar[int]
+    PORTABLE_CLASS_FIELD_NUMBER: _ClassVar[int]
+    PORTABLE_GFLOPS_FIELD_NUMBER: _ClassVar[int]
+    LIBRARIES_FIELD_NUMBER: _ClassVar[int]
+    ACCELERATOR_GFLOPS_FIELD_NUMBER: _ClassVar[int]
+    ACCELERATOR_BYTES_FIELD_NUMBER: _ClassVar[int]
     cores: int
     memory_bytes: int
     architecture: str
@@ -109,7 +114,12 @@ class Capabilities(_message.Message):
     upload_limit_bytes_per_s: float
     member_bytes: _containers.RepeatedScalarFieldContainer[int]
     member_threads: int
-    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ...) -> None: ...
+    portable_class: str
+    portable_gflops: float
+    libraries: _containers.RepeatedScalarFieldContainer[str]
+    accelerator_gflops: float
+    accelerator_bytes: int
+    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ...) -> None: ...
 
 class Descriptor(_message.Message):
     __slots__ = ("peer", "incarnation", "role", "addresses", "version_min", "version_max", "relay")
@@ -544,7 +554,7 @@ class Neighbour(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Tickets(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name")
+    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name", "numeric_class")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -573,6 +583,7 @@ class Tickets(_message.Message):
     CONTRIBUTED_FIELD_NUMBER: _ClassVar[int]
     SHELF_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
+    NUMERIC_CLASS_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -601,7 +612,8 @@ class Tickets(_message.Message):
     contributed: bool
     shelf_token: str
     model_name: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ...) -> None: ...
+    numeric_class: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ...) -> None: ...
 
 class OutputRef(_message.Message):
     __slots__ = ("vnode", "slot", "last_position")
@@ -2228,7 +2240,7 @@ class MicrobatchRange(_message.Message):
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class Contribute(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority", "model_name", "frozen")
+    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority", "model_name", "frozen", "numeric_class")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -2240,6 +2252,7 @@ class Contribute(_message.Message):
     AUTHORITY_FIELD_NUMBER: _ClassVar[int]
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     FROZEN_FIELD_NUMBER: _ClassVar[int]
+    NUMERIC_CLASS_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -2251,7 +2264,8 @@ class Contribute(_message.Message):
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
     model_name: str
     frozen: _containers.RepeatedCompositeFieldContainer[StateRef]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ..., frozen: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ...) -> None: ...
+    numeric_class: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ..., frozen: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., numeric_class: _Optional[str] = ...) -> None: ...
 
 class Weights(_message.Message):
     __slots__ = ("step", "version", "before", "slices")
@@ -2266,7 +2280,7 @@ class Weights(_message.Message):
     def __init__(self, step: _Optional[int] = ..., version: _Optional[str] = ..., before: _Optional[str] = ..., slices: _Optional[_Iterable[_Union[Slice, _Mapping]]] = ...) -> None: ...
 
 class Work(_message.Message):
-    __slots__ = ("session", "epoch", "number", "step", "version", "weights", "sum", "compute", "repeat", "deliver", "valid_targets", "rows_token", "slices")
+    __slots__ = ("session", "epoch", "number", "step", "version", "weights", "sum", "compute", "repeat", "deliver", "valid_targets", "rows_token", "slices", "gpu", "gpu_failure")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -2280,6 +2294,8 @@ class Work(_message.Message):
     VALID_TARGETS_FIELD_NUMBER: _ClassVar[int]
     ROWS_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SLICES_FIELD_NUMBER: _ClassVar[int]
+    GPU_FIELD_NUMBER: _ClassVar[int]
+    GPU_FAILURE_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     number: int
@@ -2293,21 +2309,25 @@ class Work(_message.Message):
     valid_targets: _containers.RepeatedCompositeFieldContainer[CostTargets]
     rows_token: str
     slices: int
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., step: _Optional[int] = ..., version: _Optional[str] = ..., weights: _Optional[_Iterable[_Union[Weights, _Mapping]]] = ..., sum: _Optional[int] = ..., compute: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., repeat: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., deliver: _Optional[_Iterable[int]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., rows_token: _Optional[str] = ..., slices: _Optional[int] = ...) -> None: ...
+    gpu: bool
+    gpu_failure: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., step: _Optional[int] = ..., version: _Optional[str] = ..., weights: _Optional[_Iterable[_Union[Weights, _Mapping]]] = ..., sum: _Optional[int] = ..., compute: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., repeat: _Optional[_Iterable[_Union[MicrobatchRange, _Mapping]]] = ..., deliver: _Optional[_Iterable[int]] = ..., valid_targets: _Optional[_Iterable[_Union[CostTargets, _Mapping]]] = ..., rows_token: _Optional[str] = ..., slices: _Optional[int] = ..., gpu: bool = ..., gpu_failure: _Optional[str] = ...) -> None: ...
 
 class Computed(_message.Message):
-    __slots__ = ("microbatch", "losses", "squares", "finite", "seconds")
+    __slots__ = ("microbatch", "losses", "squares", "finite", "seconds", "gpu")
     MICROBATCH_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
     SQUARES_FIELD_NUMBER: _ClassVar[int]
     FINITE_FIELD_NUMBER: _ClassVar[int]
     SECONDS_FIELD_NUMBER: _ClassVar[int]
+    GPU_FIELD_NUMBER: _ClassVar[int]
     microbatch: int
     losses: _containers.RepeatedScalarFieldContainer[float]
     squares: _containers.RepeatedScalarFieldContainer[float]
     finite: bool
     seconds: float
-    def __init__(self, microbatch: _Optional[int] = ..., losses: _Optional[_Iterable[float]] = ..., squares: _Optional[_Iterable[float]] = ..., finite: bool = ..., seconds: _Optional[float] = ...) -> None: ...
+    gpu: bool
+    def __init__(self, microbatch: _Optional[int] = ..., losses: _Optional[_Iterable[float]] = ..., squares: _Optional[_Iterable[float]] = ..., finite: bool = ..., seconds: _Optional[float] = ..., gpu: bool = ...) -> None: ...
 
 class Sum(_message.Message):
     __slots__ = ("number", "microbatches", "slices", "receipt")
@@ -2334,7 +2354,7 @@ class StepContribution(_message.Message):
     def __init__(self, step: _Optional[int] = ..., number: _Optional[int] = ..., computed: _Optional[_Iterable[_Union[Computed, _Mapping]]] = ..., sums: _Optional[_Iterable[_Union[Sum, _Mapping]]] = ...) -> None: ...
 
 class Contribution(_message.Message):
-    __slots__ = ("session", "epoch", "number", "version", "steps", "threads", "refusal", "missing_bytes", "instance")
+    __slots__ = ("session", "epoch", "number", "version", "steps", "threads", "refusal", "missing_bytes", "instance", "gpu_lanes", "gpu_failure")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -2344,6 +2364,8 @@ class Contribution(_message.Message):
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MISSING_BYTES_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
+    GPU_LANES_FIELD_NUMBER: _ClassVar[int]
+    GPU_FAILURE_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     number: int
@@ -2353,7 +2375,9 @@ class Contribution(_message.Message):
     refusal: str
     missing_bytes: int
     instance: int
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., version: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepContribution, _Mapping]]] = ..., threads: _Optional[int] = ..., refusal: _Optional[str] = ..., missing_bytes: _Optional[int] = ..., instance: _Optional[int] = ...) -> None: ...
+    gpu_lanes: int
+    gpu_failure: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., version: _Optional[str] = ..., steps: _Optional[_Iterable[_Union[StepContribution, _Mapping]]] = ..., threads: _Optional[int] = ..., refusal: _Optional[str] = ..., missing_bytes: _Optional[int] = ..., instance: _Optional[int] = ..., gpu_lanes: _Optional[int] = ..., gpu_failure: _Optional[str] = ...) -> None: ...
 
 class Gather(_message.Message):
     __slots__ = ("session", "epoch", "instance", "step", "summands", "complete", "slices", "loss")
@@ -2459,8 +2483,22 @@ class Addition(_message.Message):
     summands: _containers.RepeatedCompositeFieldContainer[Summand]
     def __init__(self, number: _Optional[int] = ..., step: _Optional[int] = ..., slices: _Optional[int] = ..., summands: _Optional[_Iterable[_Union[Summand, _Mapping]]] = ...) -> None: ...
 
+class Comparison(_message.Message):
+    __slots__ = ("number", "step", "claimed", "own", "loss")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    CLAIMED_FIELD_NUMBER: _ClassVar[int]
+    OWN_FIELD_NUMBER: _ClassVar[int]
+    LOSS_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    step: int
+    claimed: _containers.RepeatedCompositeFieldContainer[Summand]
+    own: _containers.RepeatedCompositeFieldContainer[Slice]
+    loss: float
+    def __init__(self, number: _Optional[int] = ..., step: _Optional[int] = ..., claimed: _Optional[_Iterable[_Union[Summand, _Mapping]]] = ..., own: _Optional[_Iterable[_Union[Slice, _Mapping]]] = ..., loss: _Optional[float] = ...) -> None: ...
+
 class Exchange(_message.Message):
-    __slots__ = ("session", "epoch", "number", "send", "get", "add", "unused")
+    __slots__ = ("session", "epoch", "number", "send", "get", "add", "unused", "compare")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -2468,6 +2506,7 @@ class Exchange(_message.Message):
     GET_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     UNUSED_FIELD_NUMBER: _ClassVar[int]
+    COMPARE_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     number: int
@@ -2475,19 +2514,22 @@ class Exchange(_message.Message):
     get: _containers.RepeatedCompositeFieldContainer[Transfer]
     add: _containers.RepeatedCompositeFieldContainer[Addition]
     unused: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., send: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., get: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., add: _Optional[_Iterable[_Union[Addition, _Mapping]]] = ..., unused: _Optional[_Iterable[str]] = ...) -> None: ...
+    compare: _containers.RepeatedCompositeFieldContainer[Comparison]
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., number: _Optional[int] = ..., send: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., get: _Optional[_Iterable[_Union[Transfer, _Mapping]]] = ..., add: _Optional[_Iterable[_Union[Addition, _Mapping]]] = ..., unused: _Optional[_Iterable[str]] = ..., compare: _Optional[_Iterable[_Union[Comparison, _Mapping]]] = ...) -> None: ...
 
 class Outcome(_message.Message):
-    __slots__ = ("number", "failure", "total", "unusable")
+    __slots__ = ("number", "failure", "total", "unusable", "distance")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     UNUSABLE_FIELD_NUMBER: _ClassVar[int]
+    DISTANCE_FIELD_NUMBER: _ClassVar[int]
     number: int
     failure: str
     total: _containers.RepeatedCompositeFieldContainer[Slice]
     unusable: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, number: _Optional[int] = ..., failure: _Optional[str] = ..., total: _Optional[_Iterable[_Union[Slice, _Mapping]]] = ..., unusable: _Optional[_Iterable[int]] = ...) -> None: ...
+    distance: float
+    def __init__(self, number: _Optional[int] = ..., failure: _Optional[str] = ..., total: _Optional[_Iterable[_Union[Slice, _Mapping]]] = ..., unusable: _Optional[_Iterable[int]] = ..., distance: _Optional[float] = ...) -> None: ...
 
 class Exchanged(_message.Message):
     __slots__ = ("session", "epoch", "outcomes")

@@ -1,0 +1,245 @@
+"""A PNode's GPU: the choice of ``--device``, and the child process that alone uses it (``python -m dcnr.roles.gpu``).
+
+A GPU's errors are permanent in a process, and its driver may hang or crash, so every call has a deadline. Importing this module loads no torch.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import Future
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from queue import SimpleQueue
+from typing import IO, Any
+
+from dcnr.compute.gpu.faults import FAULTS
+from dcnr.config import LIMITS
+from dcnr.errors import ComputeError, UsageError
+from dcnr.machine import Computed
+from dcnr.runtime import frames
+from dcnr.runtime.durable import replacing
+from dcnr.runtime.ports import Parcel
+
+logger = logging.getLogger("dcnr.roles.pnode")
+
+STATUS = "gpu.json"
+"""File in a PNode's home with the newest :class:`GpuReport`, for ``dcnr doctor``."""
+INSTALL_CUDA = "pip install --force-reinstall 'torch>=2.13' --index-url https://download.pytorch.org/whl/cu130"
+"""Command that replaces torch's CPU build with a CUDA build, of about 3 GB."""
+NO_DEVICE = "finds no such device"
+"""End of the failure text if torch has no GPU."""
+_DEVICE = re.compile(r"auto|cpu|mps|cuda(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?")
+_REASON_CHARACTERS = 200
+
+
+def check_device(device: str) -> str:
+    """Returns the value of ``--device`` in lower case. Raises :class:`UsageError` if it is unknown."""
+    if not _DEVICE.fullmatch(name := str(device).strip().lower()):
+        raise UsageError(f"device must be auto, cpu, cuda:N or mps, found {device!r}", argument="device")
+    for fault in re.findall(r"[:,]([a-z]\w*)", name):
+        if fault not in FAULTS:
+            raise UsageError(
+                f"device {name}: expected the faults {', '.join(FAULTS)}, found {fault!r}", argument="device"
+            )
+    return name
+
+
+def may_have_gpu(device: str) -> bool:
+    """Whether ``device`` names a GPU, or is ``auto`` with a build of torch for GPUs. It loads torch, but no driver."""
+    if device != "auto":
+        return device != "cpu"
+    import torch
+
+    return bool(torch.backends.cuda.is_built() or torch.backends.mps.is_built())  # type: ignore[no-untyped-call]
+
+
+def nvidia_card() -> str:
+    """Returns the name of an NVIDIA GPU that the system's driver knows, whatever torch's build; '' = there is none."""
+    if (program := shutil.which("nvidia-smi")) is None:
+        return ""
+    try:
+        command = [program, "--query-gpu=name", "--format=csv,noheader"]
+        return (
+            subprocess.run(command, capture_output=True, text=True, timeout=10, check=True)
+            .stdout.partition("\n")[0]
+            .strip()
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GpuReport:
+    """The result of a GPU's self-test, or its later failure."""
+
+    device: str
+    name: str = ""
+    memory_bytes: int = 0
+    """The memory that DCNR may use."""
+    gflops: float = 0.0
+    errors: dict[str, float] = field(default_factory=dict)
+    """The largest difference from the CPU in each test, as a share of the tolerance."""
+    failure: str = ""
+
+    def save(self, home: Path) -> None:
+        with contextlib.suppress(OSError), replacing(home / STATUS, durable=False) as file:
+            file.write(json.dumps(asdict(self)).encode())
+
+    @staticmethod
+    def load(home: Path) -> GpuReport | None:
+        """Returns the report in a PNode's home; ``None`` = it has none that this version can read."""
+        try:
+            return GpuReport(**json.loads((home / STATUS).read_bytes()))
+        except (OSError, ValueError, TypeError):
+            return None
+
+
+def examine(device: str, limit_bytes: int) -> GpuReport:
+    """Runs the self-test of a GPU in a child process, within a deadline."""
+    gpu = GpuProcess(device, limit_bytes)
+    try:
+        gpu.start()
+    except ComputeError as error:
+        return GpuReport(device=device, failure=str(error))
+    finally:
+        gpu.end()
+    return gpu.report
+
+
+class GpuProcess:
+    """Handle of the child process of a GPU (a :class:`dcnr.compute.gpu.offload.Gpu`). Only one call may run at a time."""
+
+    def __init__(self, device: str, limit_bytes: int, home: Path | None = None) -> None:
+        """``home``: where the GPU's status is saved."""
+        self._device, self._limit_bytes, self._home = device, limit_bytes, home
+        self._process: subprocess.Popen[bytes] | None = None
+        self.report = GpuReport(device=device)
+        self.waiting = False
+        """Whether a call waits for the GPU, so that this process uses no CPU without hanging."""
+
+    def start(self) -> None:
+        from dcnr.compute.data_parallel.parcels import packed, unpacked
+
+        if self._process is None:
+            command = [sys.executable, "-P", "-m", "dcnr.roles.gpu"]
+            # Libraries that ignore torch's settings obey this one.
+            environment = os.environ | {"NVIDIA_TF32_OVERRIDE": "0"}
+            try:
+                self._process = subprocess.Popen(
+                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
+                )
+            except OSError as error:
+                raise ComputeError(f"its process could not be started: {error}") from error
+        facts = unpacked(self.call(packed(("select", self._device, self._limit_bytes)), LIMITS.gpu_start_s))
+        self.report = GpuReport(device=self._device, **facts)
+        if self._home is not None:
+            self.report.save(self._home)
+
+    def call(self, parcel: Parcel, deadline_s: float) -> Parcel:
+        process, reply = self._process, Future[Parcel]()
+        if process is None:
+            raise ComputeError("its process has ended")
+        # In a thread, because a process that hangs in the driver may survive SIGKILL with its pipes open.
+        threading.Thread(target=_exchange, args=(process, parcel, reply), name="gpu call", daemon=True).start()
+        self.waiting = True
+        try:
+            return reply.result(deadline_s)
+        except TimeoutError:
+            self.end()
+            raise ComputeError(f"it did not answer within {deadline_s:.0f} s") from None
+        finally:
+            self.waiting = False
+
+    def end(self, failure: str = "") -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            process.kill()
+            threading.Thread(target=_reap, args=(process,), name="gpu end", daemon=True).start()
+        if failure and self._home is not None:
+            logger.warning("GPU: the CPU takes over from the GPU for this session: %s", failure)
+            replace(self.report, failure=failure).save(self._home)
+
+
+def _reap(process: subprocess.Popen[bytes]) -> None:
+    with contextlib.suppress(OSError), process:
+        pass
+
+
+def _exchange(process: subprocess.Popen[bytes], parcel: Parcel, reply: Future[Parcel]) -> None:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        _write(process.stdin, parcel)
+        reply.set_result(_read(process.stdout))
+    except ComputeError as error:
+        reply.set_exception(error)
+    except (OSError, ValueError, EOFError):
+        reply.set_exception(ComputeError(f"its process has ended with code {process.wait()}"))
+
+
+def _write(file: IO[bytes], parcel: Parcel) -> None:
+    head, contents = parcel
+    file.write(frames.pack(frames.DATA, len(contents), head.encode()))
+    for content in contents:
+        file.write(frames.pack(frames.DATA, 0, bytes(content[:])))
+    file.flush()
+
+
+def _read(file: IO[bytes]) -> Parcel:
+    """Reads a call or its reply. Raises :class:`ComputeError` for a failure, and ``EOFError``."""
+
+    def frame() -> tuple[int, int, bytes]:
+        if (found := frames.read(file)) is None:
+            raise EOFError
+        return found
+
+    kind, count, head = frame()
+    if kind == frames.END:
+        raise ComputeError(head.decode())
+    return head.decode(), [frame()[2] for _ in range(count)]
+
+
+def main() -> int:
+    """Runs the calls that arrive on stdin, and ends when that is closed, even if the GPU hangs."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
+    calls: SimpleQueue[Any] = SimpleQueue()
+
+    def listen() -> None:
+        with contextlib.suppress(EOFError):
+            while True:
+                calls.put(_read(sys.stdin.buffer))
+        os._exit(0)
+
+    threading.Thread(target=listen, name="calls", daemon=True).start()
+    with os.fdopen(os.dup(1), "wb") as replies:
+        os.dup2(2, 1)  # What libraries print must not come between the replies.
+        import torch
+
+        from dcnr.compute.gpu.server import GpuServer
+        from dcnr.model.io import node_packages
+        from dcnr.runtime.worker import outcome
+
+        torch.set_num_threads(1)
+        node_packages.install()
+        server = GpuServer()
+        while True:
+            done = outcome(server, 0, calls.get())
+            if isinstance(done, Computed):
+                _write(replies, done.result)
+            else:
+                reason = done.reason.strip().partition("\n")[0][:_REASON_CHARACTERS]
+                replies.write(frames.pack(frames.END, 0, reason.encode()))
+                replies.flush()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,120 @@
+"""A PNode's worker processes for data-parallel training, and the measurement of the numeric classes and the GPU that they offer."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from dcnr.compute import environment
+from dcnr.compute.portable import is_supported
+from dcnr.config import LIMITS
+from dcnr.machine import Computed
+from dcnr.pnode.data_parallel import tasks
+from dcnr.protocol.messages import Capabilities
+from dcnr.roles import gpu
+from dcnr.roles.pnode_options import PNodeOptions
+from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
+from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
+from dcnr.session.recipe import PORTABLE
+
+logger = logging.getLogger("dcnr.roles.pnode")
+
+
+class TrainingWorkers:
+    """Creates the workers of a PNode's ``contributing_class`` and ``portable_class``, whose processes start when a session needs them."""
+
+    def __init__(self, options: PNodeOptions, home: Path, pack: Callable[[Any], bytes]) -> None:
+        """``pack`` serializes a task."""
+        self._options, self._home, self._pack = options, home, pack
+        self._device = "cpu"
+        """The device of the workers; a GPU only after its self-test."""
+
+    def workers(self) -> tuple[ProcessWorker, ProcessWorker]:
+        """Returns the workers in the order of :mod:`dcnr.pnode.data_parallel.worker_process`."""
+        return self._worker(environment.FIRST_PORTABLE if self._options.portable else "best"), self._worker(PORTABLE)
+
+    def _worker(self, kernels: str) -> ProcessWorker:
+        options, portable = self._options, kernels.startswith(PORTABLE)
+        arguments = [str(options.threads), kernels, str(self._home), self._device, str(options.gpu_memory_bytes)]
+        process = PROGRAM, arguments, dict(os.environ) | environment.variables(1, portable=portable), sys.stderr
+        # The fork server has loaded torch with the PNode's own kernels.
+        alike = portable == options.portable
+        start = partial(FORK_SERVERS.popen_alike, *process) if alike else partial(FORK_SERVERS.popen, *process, None)
+        return ProcessWorker(start, self._pack, tasks.unpack)
+
+    async def offered(self, own: Capabilities) -> Capabilities:
+        """Adds to the capabilities of the PNode's process what its workers offer."""
+        options, (first, second) = self._options, self.workers()
+        single = tasks.Measured(numeric_class=own.numeric_class, class_facts=(), gflops=own.gflops)
+
+        async def measure(worker: ProcessWorker, *, portable: bool, same: bool) -> tasks.Measured | None:
+            return single if same and options.threads == 1 else await _measured(worker, portable)
+
+        wanted = options.portable or (os.environ.get(OFFER_PORTABLE) != "0" and is_supported())
+        native, portable, report = await asyncio.gather(
+            measure(first, portable=options.portable, same=not options.portable),
+            measure(second, portable=True, same=options.portable) if wanted else asyncio.sleep(0),
+            asyncio.to_thread(self._test_gpu),
+        )
+        own = replace(own, contributing_class=native.numeric_class if native else "")
+        if native and portable:
+            speed = 1.0 if options.portable else min(portable.gflops / native.gflops, 1.0)
+            own = replace(own, portable_class=portable.numeric_class, portable_gflops=speed * own.gflops)
+        if options.lead:
+            own = _of_leader(own, portable=options.portable or options.invite is not None)
+        if report is not None and not report.failure:
+            self._device = options.device
+            own = replace(
+                own, accelerator=report.name, accelerator_gflops=report.gflops, accelerator_bytes=report.memory_bytes
+            )
+        return own
+
+    def _test_gpu(self) -> gpu.GpuReport | None:
+        options = self._options
+        (self._home / gpu.STATUS).unlink(missing_ok=True)
+        if not gpu.may_have_gpu(options.device):
+            return None
+        report = gpu.examine(options.device, options.gpu_memory_bytes)
+        if options.device == "auto" and report.failure.endswith(gpu.NO_DEVICE):
+            return None
+        report.save(self._home)
+        if report.failure:
+            tell = options.tell or partial(logger.warning, "GPU: %s")
+            tell(f"the GPU is not used, and the CPU computes: {report.failure}. `dcnr doctor` says more")
+        else:
+            tell = options.tell or partial(logger.info, "GPU: %s")
+            tell(f"{report.name} has passed its self-test, and computes in sessions with --exact mixed")
+        return report
+
+
+def _of_leader(own: Capabilities, *, portable: bool) -> Capabilities:
+    """Returns the capabilities of a group's leader, which offers only the one numeric class that its group machines must have."""
+    if portable and own.portable_class:
+        return replace(own, contributing_class=own.portable_class)
+    return replace(own, portable_class="", portable_gflops=0.0)
+
+
+async def _measured(worker: ProcessWorker, portable: bool) -> tasks.Measured | None:
+    """Starts a worker's process to measure its numeric class, and ends it. ``None`` = it has failed."""
+    loop = asyncio.get_running_loop()
+    outcome: asyncio.Future[object] = loop.create_future()
+    worker.start(loop, lambda event: None if outcome.done() else outcome.set_result(event))
+    worker.submit(1, tasks.Measure(portable=portable))
+    event = await outcome
+    await asyncio.to_thread(worker.stop, LIMITS.link_grace_s)
+    if isinstance(event, Computed) and isinstance(event.result, tasks.Measured):
+        return event.result
+    kernels = "portable" if portable else "native"
+    logger.warning(
+        "this machine does not train data-parallel with %s kernels, because their process has failed: %s",
+        kernels,
+        event,
+    )
+    return None

@@ -1,0 +1,178 @@
+"""The emulated GPU in its own process: right sums are within the tolerance, and after any fault the CPU takes over."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import pytest
+from typer.testing import CliRunner
+
+from dcnr.cli.doctor.doctor import check_gpu
+from dcnr.cli.main import app
+from dcnr.compute.data_parallel.executor import ModelExecutor
+from dcnr.compute.data_parallel.parcels import packed
+from dcnr.compute.gpu import offload
+from dcnr.compute.state import VNodeState
+from dcnr.config import LIMITS
+from dcnr.model import templates
+from dcnr.model.graph import canonical_json
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import TRAINING
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.roles.gpu import GpuProcess, GpuReport
+from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
+from tests.numerics.networks import token_rows
+
+MICROBATCHES = tuple(range(16))
+MIXED = replace(RECIPE, batch_size=32, microbatches=16, exact="mixed")
+SHAPE = {"layers": 1, "dim": 32, "heads": 2, "vocab": 32, "context": 8}
+
+
+class Reused:
+    """Keeps the GPU's process from test to test, because each start takes seconds. ``faults`` begin after the self-test."""
+
+    def __init__(self):
+        self.process, self.faults, self.failure, self.batches = GpuProcess("emulated", 0), "", "", []
+
+    def start(self):
+        if self.process._process is None or self.process._process.poll() is not None:
+            self.process.end()
+            self.process._device = f"emulated:{self.faults}"
+            self.process.start()
+        else:
+            self.process.call(packed(("select", f"emulated:{self.faults}", 0)), 100)
+
+    def call(self, parcel, deadline_s):
+        method, *arguments = json.loads(parcel[0])
+        self.batches += [arguments[2]] if method == "compute" else []
+        return self.process.call(parcel, deadline_s)
+
+    def end(self, failure=""):
+        self.failure = failure or self.failure
+
+
+@pytest.fixture(scope="module")
+def reused():
+    found = Reused()
+    yield found
+    found.process.end()
+
+
+@pytest.fixture
+def gpu(reused, monkeypatch):
+    monkeypatch.setattr(offload, "RECHECK_FACTOR", 1e9)
+    reused.failure, reused.batches = "", []
+    return reused
+
+
+class Contributor(Process):
+    def __init__(self, session, gpu, states):
+        super().__init__(session)
+        self._execute = ModelExecutor(self.table, session.shelf, None, gpu).execute
+        self.run = lambda task: self._execute(replace(task, gpu=True) if isinstance(task, t.Microbatch) else task)
+        self.run(replace(session.opening, states=states))
+
+
+def session_of(graph, recipe=MIXED):
+    session = Session(graph.definition(), recipe, token_rows(64, context=8, vocab=32))
+    session.record = replace(session.record, rewrites=(*TRAINING, *recipe.rewrites))
+    definition = canonical_json(session.definition).decode()
+    session.opening = t.Open(session=SESSION, definition=definition, record=session.record.to_bytes().decode(), step=0)
+    network = session.oracle.network
+    frozen = {v: VNodeState.initial(network, recipe, v, training=False).to_bytes() for v in network.frozen}
+    session.states = tuple((vnode, session.shelf.write(SESSION, data)) for vnode, data in frozen.items())
+    return session
+
+
+def distance(session, gpu, threads=1):
+    """Computes a step's sum with the GPU, the first microbatch alone. Returns its distance from the CPU's, and the results."""
+    contributor, auditor = Contributor(session, gpu, session.states), Contributor(session, None, session.states)
+    first = contributor.compute(1, 0)
+    with ThreadPoolExecutor(threads) as pool:
+        done = [first, *pool.map(lambda number: contributor.compute(1, number), MICROBATCHES[1:])]
+    contributor.run(t.Credit(step=1, microbatches=MICROBATCHES))
+    claimed = contributor.run(t.WriteSum(step=1, slices=3, digests=True))
+    own, expected = auditor.sum(1, MICROBATCHES)
+    assert [each.losses for each in done] == [pytest.approx(each.losses, rel=1e-3) for each in expected]
+    task = t.CompareSums(
+        step=1, microbatches=MICROBATCHES, own=names(own), claimed=names(claimed), digests=claimed.digests, loss=3.0
+    )
+    return auditor.run(task).distance, done
+
+
+@pytest.mark.parametrize("graph", [templates.gpt(**SHAPE, dropout=0.1), templates.llama(**SHAPE)], ids=["gpt", "llama"])
+def test_a_gpu_that_rounds_otherwise_computes_all_but_the_first_microbatch(gpu, graph):
+    gpu.faults = "order"
+    apart, done = distance(session_of(graph), gpu)
+    assert ([each.gpu for each in done], gpu.failure) == ([False] + [True] * 15, "")
+    assert apart < 0.5
+
+
+def test_lora_microbatches_are_batched(gpu, monkeypatch):
+    gpu.faults = "order"
+    monkeypatch.setattr(offload, "contributor_bytes", lambda network, rows, threads: threads << 30)
+    apart, done = distance(session_of(templates.llama(**SHAPE), replace(MIXED, lora=LoRA())), gpu, threads=8)
+    assert done[0].gpu_lanes > 2
+    assert max(gpu.batches[-6:]) > 1
+    assert all(each.gpu for each in done[1:])
+    assert apart < 0.5
+
+
+@pytest.mark.parametrize(
+    ("faults", "reason"),
+    [
+        ("tf32", "in the self-test"),
+        ("strided", "in the self-test"),
+        ("wrong@1", "differs from the CPU's"),
+        ("slow", "per microbatch"),
+        ("nan@5", "not finite"),
+        ("memory@5", "out of memory"),
+        ("error@5", "illegal memory access"),
+        ("crash@5", "ended with code 139"),
+        ("hang@5", "did not answer"),
+    ],
+)
+def test_after_a_fault_the_cpu_takes_over_and_the_sum_is_right(gpu, faults, reason, monkeypatch):
+    gpu.faults = faults
+    limits = replace(LIMITS, gpu_patience_s=3.0 if "hang" in faults else LIMITS.gpu_patience_s)
+    monkeypatch.setattr(offload.Offload.__init__, "__defaults__", (limits,))
+    apart, done = distance(session_of(templates.llama(**SHAPE)), gpu, threads=2)
+    assert reason in gpu.failure
+    assert (done[-1].gpu, done[-1].gpu_lanes, done[-1].gpu_failure) == (False, 0, gpu.failure)
+    assert apart < 0.5
+
+
+def test_a_silent_fault_is_found_by_the_next_comparison_with_the_cpu(gpu, monkeypatch):
+    gpu.faults = "wrong@4"
+    monkeypatch.setattr(offload, "RECHECK_FACTOR", 0)
+    apart, _ = distance(session_of(templates.llama(**SHAPE)), gpu)
+    assert ("differs from the CPU's" in gpu.failure, apart) == (True, 0)
+
+
+def test_the_gpu_is_ended_when_the_owner_has_found_it_wrong(gpu):
+    contributor = Contributor(session_of(templates.llama(**SHAPE)), gpu, ())
+    contributor.run = lambda task: contributor._execute(replace(task, gpu_failure="beyond the tolerance"))
+    assert contributor.compute(1, 0).gpu_failure == gpu.failure == "beyond the tolerance"
+
+
+def test_the_report_says_what_to_install_if_torch_finds_no_gpu():
+    shown = CliRunner().invoke(app, ["doctor", "--device", "cuda:99"])
+    report = json.loads(shown.output)
+    assert (shown.exit_code, report["passed"]) == (1, False)
+    assert "download.pytorch.org/whl/cu" in report["advice"]
+
+
+def test_the_status_is_kept_for_the_doctor(tmp_path):
+    GpuReport(device="cuda:0", name="A card", failure="CUDA out of memory").save(tmp_path)
+    (check,) = check_gpu(tmp_path)
+    assert ("out of memory" in check.found, "--gpu-memory" in check.fix) == (True, True)
+
+
+def test_the_doctor_names_the_command_that_installs_a_cuda_build(tmp_path, monkeypatch):
+    program = tmp_path / "nvidia-smi"
+    program.write_text("#!/bin/sh\necho GeForce\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("dcnr.roles.gpu.may_have_gpu", lambda device: False)
+    (check,) = check_gpu(tmp_path)
+    assert ("GeForce" in check.found, "pip install" in check.fix) == (True, True)
