@@ -101,15 +101,17 @@ def test_a_move_that_waits_for_the_store_begins_from_the_newest_state() -> None:
     stage.run_until("orchestrator tells: step_done step=5")
     stage.world.store.read_only = True
     drain(stage, stage.pnodes[0].peer)
+    stage.run_for(1.0)
+    held = max(steps_told(stage))
     for _ in range(4):
         stage.run_for(1.0)
-        # Repeated reports let the session continue, although the states to be moved are complete.
+        # Repeated reports must not open another step once the states to be moved are complete.
         link = next(link for link in stage.world.network.links() if stage.orchestrator in (link.dialler, link.acceptor))
         stage.world.network.break_link(link, "it breaks")
     stage.world.store.read_only = False
     stage.run_till(lambda: bool({"Move", "Rollback"} & set(kinds(stage))), "a move")
     assert "Rollback" not in kinds(stage)
-    assert bases(stage, "Move") == [max(steps_told(stage))]
+    assert bases(stage, "Move") == [max(steps_told(stage))] == [held]
 
 
 def test_two_leave_one_after_another() -> None:

@@ -249,6 +249,8 @@ class Owner(Session):
             self.placing.refuse_moves(self.reason)
             if self.hosting.released:
                 self.hosting.withdraw(peer)
+        if self.running and self.peer_snapshots.held():
+            self.place_if_needed()  # The snapshot became complete during another placement search.
         self._moves.move_if_needed()
         self.strategy.heartbeat(peer)
         self.checkpoints.renew_token(peer)

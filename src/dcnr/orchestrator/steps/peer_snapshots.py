@@ -238,7 +238,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     # --- when -----------------------------------------------------------------------------------------------
 
     def _is_taken(self, step: int) -> bool:
-        return super()._is_taken(step) or step == self._checkpoints.step_in_flight
+        return super()._is_taken(step) or step == self._checkpoints.step_in_flight or self._is_complete(step)
 
     def _is_complete(self, step: int) -> bool:
         if self._checkpoints.committing:
