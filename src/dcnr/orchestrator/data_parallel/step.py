@@ -303,6 +303,8 @@ class DataParallelStep:
         able = able - self._spared
         if capped:
             rate = sum(capped.get(peer, speeds[peer]).rate for peer in sorted(able))
+            # After a placement, most contributors still load the weights. Each counts as an average one.
+            rate *= len(self._contributors.keys() - self._spared) / len(able)
             quota = replace(
                 quota,
                 single={peer: math.ceil(self._assignment.count * each.rate / rate) for peer, each in capped.items()},
