@@ -301,7 +301,7 @@ class DataParallelStep:
             effective = {peer: capped.get(peer, speed) for peer, speed in speeds.items() if peer in able}
             self._spared = self._context.churn.not_worth_it(effective, self._assignment.count, self._is_kept)
         able = able - self._spared
-        if capped:
+        if capped and able:
             rate = sum(capped.get(peer, speeds[peer]).rate for peer in sorted(able))
             # After a placement, most contributors still load the weights. Each counts as an average one.
             rate *= len(self._contributors.keys() - self._spared) / len(able)
