@@ -10,7 +10,7 @@ import pytest
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WorkOrder
-from dcnr.orchestrator.data_parallel.load_balancing import Quota, Throughput, assign_microbatches
+from dcnr.orchestrator.data_parallel.load_balancing import Quota, Throughput, assign_microbatches, fair_shares
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches, ranges
@@ -352,3 +352,9 @@ def test_two_updaters_have_to_agree() -> None:
     assert versions.record(B, published(0, "other", complete=True), both) is None
     assert versions.differ(both)
     assert versions.agreed([A]) is not None
+
+
+@pytest.mark.parametrize(("ready", "shares"), [(100, {"gpu": 10}), (2, {"gpu": 10}), (0, {})])
+def test_a_capped_share_does_not_grow_while_others_load_the_weights(ready, shares):
+    speed = Throughput(seconds=4.0)
+    assert fair_shares({"gpu": speed}, [speed] * ready, 100, 1000) == shares

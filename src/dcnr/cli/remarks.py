@@ -61,6 +61,8 @@ def mixed_remark(net: Client, info: SessionInfo) -> str:
     problem = placement_problem(*session_models(net, info), recipe, candidates)
     if isinstance(placement := solve(problem), str):
         return ""
-    pipeline_s = forecast(problem.network, recipe, placement.spots, placement.stages)["step_s"]
-    speedup = mixed_speedup(problem, recipe.microbatches, 0.0 if placement.data_parallel else pipeline_s)
+    pipeline_s = 0.0
+    if not placement.data_parallel:
+        pipeline_s = forecast(problem.network, recipe, placement.spots, placement.stages)["step_s"]
+    speedup = mixed_speedup(problem, recipe.microbatches, pipeline_s)
     return f"session {info.session[:8]} would be {mixed_advice(speedup)}" if speedup else ""

@@ -337,7 +337,7 @@ def verify(
     """Recompute steps in one process, and compare every bit.
 
     Only checkpoints have hashes of states, so the range is widened to checkpoints: it starts at the newest stored one at
-    or before S, or at the initial weights. The newest two checkpoints are stored. Of a session with --exact mixed, the
+    or before S, or at the initial weights. The newest two checkpoints are stored. For a session with --exact mixed, the
     distances of losses and weights are reported instead.
     """
     from dcnr.cli.processes.recomputing import collect, recompute

@@ -100,11 +100,6 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
     keep_freed_memory()
 
 
-def is_x86() -> bool:
-    """Whether this machine is x86-64, as the portable kernels require besides AVX2."""
-    return platform.machine() in _X86_64
-
-
 def downgrade_portable() -> None:
     """Switches this process, which is prepared for the portable kernels, to :data:`FIRST_PORTABLE`."""
     from dcnr.compute.portable import downgrade
@@ -137,7 +132,7 @@ def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...],
 
 def _expect_portable(required: dict[str, str]) -> None:
     """Raises :class:`UsageError` if the CPU is not x86-64, or if numpy or torch was imported without the portable settings."""
-    if not is_x86():
+    if platform.machine() not in _X86_64:
         raise UsageError(f"portable kernels are for x86 CPUs with AVX2, found {platform.machine()}")
     loaded = [name for name in ("numpy", "torch") if name in sys.modules]
     if loaded and any(os.environ.get(name) != value for name, value in required.items()):

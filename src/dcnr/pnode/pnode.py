@@ -292,7 +292,7 @@ class PNodeMachine:
         process = self._processes.current
         shares = () if process is None or process.cut is None else process.cut.shares
         return Activity(
-            gpu=self._processes.current is not None and self._processes.current.gpu_lanes > 0,
+            gpu=process is not None and process.gpu_lanes > 0,
             orchestrators=self._links.linked_addresses(),
             away=self._links.away,
             paused=self._handover.paused,

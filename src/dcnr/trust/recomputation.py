@@ -81,7 +81,7 @@ class RecordedSteps:
     """Recorded sha256 of each state, by checkpoint step and VNode."""
     losses: Mapping[int, float]
     objects: Mapping[int, Mapping[str, bytes]] = field(default_factory=dict)
-    """Of a mixed session, the serialized state of each trained VNode by checkpoint step, to measure distances."""
+    """Serialized state of each trained VNode by checkpoint step, to measure distances; empty unless the session is mixed."""
 
     @property
     def mixed(self) -> bool:
@@ -107,7 +107,7 @@ class RecomputationVerdict:
     loss_distance: float = 0.0
     """The largest difference between a step's loss and the recomputed one."""
     weight_distances: Mapping[int, float] = field(default_factory=dict)
-    """Of a mixed session, the L2 distance of the recomputed trained weights, relative to their norm, by checkpoint step."""
+    """Relative L2 distance between the trained weights and the recomputed ones by checkpoint step; empty unless the session is mixed."""
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)

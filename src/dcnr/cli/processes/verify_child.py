@@ -98,7 +98,7 @@ def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, ste
 
 def recompute(folder: Path, portable: bool) -> None:
     """Prints this process's numeric class. Then trains from the base step to the last checkpoint, and prints every loss and, at each
-    checkpoint, every state's sha256 and, of a mixed session, the distance of the weights."""
+    checkpoint, every state's sha256 and, for a mixed session, the distance of the weights."""
     request = json.loads((folder / "request.json").read_text())
     from dcnr.compute.environment import adopt_class
 

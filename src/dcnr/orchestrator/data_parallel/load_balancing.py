@@ -116,6 +116,17 @@ class Quota:
         return peer in self.peers or peer in self.single
 
 
+def fair_shares(
+    speeds: Mapping[PeerId, Throughput], ready: Sequence[Throughput], contributors: int, microbatches: int
+) -> dict[PeerId, int]:
+    """Returns the share of a step's ``microbatches`` for each of ``speeds``, among so many ``contributors``. Those that are not
+    ``ready``, because they still load the weights, count with the mean speed of the others."""
+    if not ready:
+        return {}
+    rate = sum(speed.rate for speed in ready) * (contributors / len(ready))
+    return {peer: math.ceil(microbatches * speed.rate / rate) for peer, speed in speeds.items()}
+
+
 def assign_microbatches(
     assignment: MicrobatchAssignment,
     speeds: Mapping[PeerId, Throughput],

@@ -21,7 +21,7 @@ from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, Wri
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor
-from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_microbatches
+from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_microbatches, fair_shares
 from dcnr.orchestrator.data_parallel.reduction import TreeReduction
 from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
 from dcnr.orchestrator.session.failures import Failures
@@ -301,14 +301,10 @@ class DataParallelStep:
             effective = {peer: capped.get(peer, speed) for peer, speed in speeds.items() if peer in able}
             self._spared = self._context.churn.not_worth_it(effective, self._assignment.count, self._is_kept)
         able = able - self._spared
-        if capped and able:
-            rate = sum(capped.get(peer, speeds[peer]).rate for peer in sorted(able))
-            # After a placement, most contributors still load the weights. Each counts as an average one.
-            rate *= len(self._contributors.keys() - self._spared) / len(able)
-            quota = replace(
-                quota,
-                single={peer: math.ceil(self._assignment.count * each.rate / rate) for peer, each in capped.items()},
-            )
+        if capped:
+            ready = [capped.get(peer, speeds[peer]) for peer in sorted(able)]
+            expected = len(self._contributors.keys() - self._spared)
+            quota = replace(quota, single=fair_shares(capped, ready, expected, self._assignment.count))
         assign_microbatches(self._assignment, speeds, able, self._session.effects.now, quota, busy, split)
 
     def _is_kept(self, peer: PeerId) -> bool:

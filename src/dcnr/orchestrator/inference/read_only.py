@@ -125,9 +125,8 @@ class ReadOnlyPlacement(ABC):
             self._load_manifest(locations)
             return
         problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
-        if (
-            owner.state.data_parallel
-        ):  # Its PNodes may only have the portable kernels in the worker process of training.
+        if owner.state.data_parallel:
+            # Its PNodes may only have the portable kernels in the worker process of training.
             problem = replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
         if hosted:
             owner.yielding[self.id] = self.lose

@@ -182,8 +182,9 @@ class StepAudit:
                 peers, self._checkable({each.peer for each in trusted.values()}), self._assignment.step
             )
             for key, written in trusted.items():
-                with suppress(ProtocolError):
-                    sums |= {key: self.read(written)} if written.peer in drawn else {}
+                if written.peer in drawn:
+                    with suppress(ProtocolError):
+                        sums[key] = self.read(written)
             audits = {key: _Audit(claimed=each) for key, each in sums.items() if each.receipt.peer in drawn}
             self._audits |= audits
             self._newcomers |= {peer for peer in drawn if not self._trust.auditors.is_proven(peer)}
@@ -191,8 +192,8 @@ class StepAudit:
                 self._flows.start(self._audit(audit))
 
     def _checkable(self, peers: Collection[PeerId]) -> dict[PeerId, float]:
-        """Those of these trusted contributors that another trusted one can audit, each with that one's relative speed, at most 1. A
-        contributor that is faster than its auditors is drawn that much less often, because the step waits for them."""
+        """Returns an audit rate factor for each trusted contributor in ``peers`` that has a trusted auditor: the auditor's speed relative
+        to the contributor's, at most 1. Fast contributors are drawn less often, because the step waits for their audits."""
         trusted = (peer for peer in self._speeds if not self._trust.is_untrusted(peer))
         fastest = heapq.nlargest(2, trusted, key=lambda peer: self._speeds[peer].rate)
         return {
@@ -267,7 +268,8 @@ class StepAudit:
             self._contradicted(claimed, trusted[0].receipt.peer, auditors, excused=excused)
         elif trust.is_untrusted(claimed.peer):
             self._step.refuse(claimed.peer, _NOT_PASSED, doubt=False)
-            trust.auditors.suspect(*[claimed.peer] * bool(audit.uncompared))
+            if audit.uncompared:
+                trust.auditors.suspect(claimed.peer)
             self._emit(claimed, UNAUDITED, auditors, "no trusted PNode could compute it, so it does not count")
 
     def _may_be_rounding(self, claimed: SumReceipt, found: Finding) -> bool:
