@@ -6,6 +6,7 @@ import socket
 import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 from dcnr.client.dashboard.watch import DashboardFeed
 from dcnr.config import Limits
@@ -16,6 +17,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
 from dcnr.protocol import messages as m
 from dcnr.roles.web import server_of
+from dcnr.session import events as e
 from tests.gateway.serving import LOCAL, Model, Network
 from tests.records import RECORD
 
@@ -45,6 +47,9 @@ class Crowd:
         self.hosts = {vnode: peer(at * pnodes // len(self.order)) for at, vnode in enumerate(self.order)}
         self.name, self.step, self.state, self.reason = name, 0, "running", ""
         self.gone, self.contributes, self.away, self.asked = set(), False, False, 0
+        self.twins, self.recipe, self.community, self.owner = {}, RECORD.recipe, "", ""
+        self.offers, self.servings = {}, {}
+        """By the number of a PNode: its capabilities as far as they differ from those of the others, and its replicas."""
         self.evaluations = []
         """Those before anybody has looked."""
         self.log, self.steps = asyncio.Queue(), asyncio.Queue()
@@ -60,9 +65,16 @@ class Crowd:
         self.emit(event.kind, **event.data())
 
     def train(self, steps):
-        """Each takes half a second, and has 1,000 tokens."""
+        """Each takes half a second, and has 1,000 tokens. The event log has them unless another orchestrator is the ``owner``."""
         for self.step in range(self.step + 1, self.step + steps + 1):  # noqa: B020
-            self.emit("step_done", step=self.step, loss=self.loss, learning_rate=0.1, grad_scale=1.0, tokens=1000)
+            done = e.StepDone(step=self.step, loss=self.loss, learning_rate=1 / self.step, grad_scale=1.0, tokens=1000)
+            for logged in (False,) if self.owner else (False, True):
+                self.emit(done.kind, logged=logged, **done.data())
+
+    def use_data_parallelism(self):
+        """The first two PNodes become the updaters, and all contribute."""
+        self.hosts, self.twins = dict.fromkeys(self.order, peer(0)), {peer(0): peer(1)}
+        self.recipe, self.contributes = replace(self.recipe, gradient_bits=8), True
 
     @property
     def loss(self):
@@ -73,7 +85,8 @@ class Crowd:
         if self.away:
             raise Unreachable("secret.example:50050 refuses connections")
         figures = {"uptime_s": 1.0, "nodes": len(self.names), "sessions_running": 1, "sessions": 1, "resident_bytes": 1}
-        return m.Status(descriptor=descriptor(-1), store="", unix_s=self._begun + self.step / 2, **figures)
+        unix_s = self._begun + self.step / 2
+        return m.Status(descriptor=descriptor(-1), store="", unix_s=unix_s, community=self.community, **figures)
 
     async def sessions(self):
         return (await self.find(SESSION),)
@@ -85,7 +98,8 @@ class Crowd:
             session=SESSION, network="n", network_name=self.name, dataset="d", state=self.state, reason=self.reason,
             step=self.step, steps=100_000, loss=self.loss, committed_step=self.step, epoch=1, created_unix_s=self._begun,
             placement=tuple(m.Location(vnode=vnode, peer=host) for vnode, host in self.hosts.items()),
-            record=replace(RECORD, tokenizer="t" * 64, context=64, rewrites=()).to_bytes(),
+            record=replace(RECORD, tokenizer="t" * 64, context=64, rewrites=(), recipe=self.recipe).to_bytes(),
+            twins=tuple(m.Twin(peer=host, twin=twin) for host, twin in self.twins.items()), owner=self.owner,
             validation=json.dumps(self.evaluations[-1].data()) if self.evaluations else "",
         )  # fmt: skip
 
@@ -99,12 +113,16 @@ class Crowd:
         shared = (m.ContributorState(session=SESSION, state="it has 3 more", computes=True),) * self.contributes
         return tuple(
             m.NodeInfo(
-                descriptor=descriptor(number), capabilities=replace(offered, name=name), silent_s=0.0,
+                descriptor=descriptor(number), capabilities=replace(offered, name=name, **self.offers.get(number, {})),
+                silent_s=0.0, servings=self.servings.get(number, ()),
                 colour="gone" if number in self.gone else "green", memory_free_bytes=1 << 30, contributions=shared,
                 vnodes=tuple(hosted.get(peer(number), ())), computed_flops=1e9 * self.step * (number + 1),
             )
             for number, name in enumerate(self.names)
         )  # fmt: skip
+
+    async def credit(self):
+        return SimpleNamespace(credits=())
 
     async def releases(self):
         return ()

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from dcnr.client.dashboard import watch
-from dcnr.client.dashboard.runs import Curve, SparseCurve
+from dcnr.client.dashboard.runs import LOST_MACHINES, Curve, SparseCurve
 from dcnr.gateway.dashboard import STATIC, patch
 from dcnr.gateway.middleware import Access
 from dcnr.protocol import messages as m
@@ -108,6 +108,62 @@ async def test_a_viewer_who_comes_after_the_end_sees_all_evaluations_and_no_mach
         assert (found["sessions"][SESSION]["working"], found["totals"]["working"]) == (0, 0)
         crowd.state, crowd.gone = "running", {2}
         assert (await state(lambda found: found["totals"]["working"]))["sessions"][SESSION]["working"] == 2
+
+
+async def curves_after(crowd, state, steps):
+    crowd.train(steps)
+    crowd.emit("session_forbidden", reason=(mark := f"mark {crowd.step}"))
+    found = await state(
+        lambda found: mark in json.dumps(found["events"]) and str(crowd.step) in found["sessions"][SESSION]["losses"]
+    )
+    return found["sessions"][SESSION]
+
+
+async def test_a_viewer_who_comes_later_sees_learning_rates_speeds_and_where_a_machine_was_lost():
+    crowd = Crowd()
+    crowd.train(2)
+    crowd.emit("pnode_gone", session="", peer=peer(0), reason="it was idle", contributed=False)
+    crowd.emit("pnode_gone", session="", peer=peer(2), reason="it worked for another session", contributed=True)
+    crowd.tell(LOST)
+    crowd._begun += 1.5  # The recovery delays the next step.
+    async with watched(crowd) as state:
+        session = await curves_after(crowd, state, 2)
+        assert session["learning_rates"] == {"1": 1.0, "2": 0.5, "3": 0.33333, "4": 0.25}
+        assert session["speeds"] == {"2": 2000.0, "3": 500.0, "4": 2000.0}
+        assert session["lost"] == [{"step": 2, "peer": peer(1), "name": "machine-1"}]
+
+
+async def test_a_lost_updater_is_marked_once_and_only_the_newest_losses_are_kept():
+    crowd = Crowd(pnodes=LOST_MACHINES + 1)
+    crowd.use_data_parallelism()
+    async with watched(crowd) as state:
+        crowd.train(3)
+        crowd.emit("pnode_gone", session="", peer=peer(0), reason="it was silent", contributed=True)
+        crowd.train(1)
+        crowd.emit("updater_lost", lost=peer(0), by=peer(1), reason="it was silent")
+        assert [(one["step"], one["name"]) for one in (await curves_after(crowd, state, 1))["lost"]] == [
+            (3, "machine-0")
+        ]
+        for number in range(1, LOST_MACHINES + 1):
+            crowd.emit("pnode_gone", session="", peer=peer(number), reason="it was silent", contributed=True)
+        assert [one["step"] for one in (await curves_after(crowd, state, 1))["lost"]] == [5] * LOST_MACHINES
+
+
+async def test_the_speed_of_a_session_of_another_orchestrator_is_known_only_for_steps_seen_live():
+    crowd = Crowd()
+    crowd.owner = peer(101)
+    crowd.train(3)
+    async with watched(crowd) as state:
+        session = await curves_after(crowd, state, 3)
+        assert (len(session["learning_rates"]), session["speeds"]) == (6, {"5": 2000.0, "6": 2000.0})
+
+
+async def test_whole_replicas_of_one_model_are_not_taken_for_stages():
+    crowd = Crowd(pnodes=4)
+    for number, (serving, speed) in enumerate((("whole", 9.0), ("whole", 8.0), ("split", 7.0), ("split", 0.0))):
+        crowd.servings[number] = (m.ServingState(serving=serving, name="big", state="ready", tokens_per_s=speed),)
+    async with watched(crowd) as state:
+        assert (await state())["split_replicas"] == [{"name": "big", "machines": [peer(2), peer(3)]}]
 
 
 class TwoOrchestrators(Crowd):

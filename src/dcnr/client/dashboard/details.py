@@ -27,6 +27,7 @@ def vnodes(definition: Definition, record: Record) -> dict[str, Any]:
             "parameters": sum(spec.elements for spec in info.parameters),
             "flops": info.flops_per_row,
             "shape": list(info.outputs[0].shape) if info.outputs else [],
+            "sources": [network.definition.edges[edge].source for edge in info.in_edges if edge is not None],
         }
         for vnode in network.order
         if (info := network.vnodes[vnode])

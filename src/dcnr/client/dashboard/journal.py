@@ -67,27 +67,29 @@ class Journal:
         self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
-    def take(self, record: EventRecord, event: e.SessionEvent, source: str, contributors: Collection[str]) -> None:
+    def take(self, record: EventRecord, event: e.SessionEvent, source: str, contributors: Collection[str]) -> str:
         """Adds an event that the orchestrator ``source`` has emitted. ``contributors``: the PNodes that have lately computed microbatches,
-        which older orchestrators do not say in their events."""
+        which older orchestrators do not say in their events. Returns the PNode with work whose loss the event reports, or ''."""
         if record.kind != e.StepDone.kind and self._is_repeated(record, source):
-            return
+            return ""
         if record.kind not in _UNLISTED_KINDS:
             level, text = explain(record.kind, record.data)
             self._new[level is not Level.DETAIL].append((next(self._numbers), record, level, text or record.kind))
         match event:
             case e.Other(name="pnode_gone", values={"peer": peer, "reason": reason} as values):
                 if values.get("contributed", peer in contributors):
-                    self._begin(peer, record, reason, "Others compute its microbatches. Nothing was lost.")
+                    return self._begin(peer, record, reason, "Others compute its microbatches. Nothing was lost.").peer
             case e.Other(name="updater_lost" | "twin_replaced", values={"lost": peer, "by": by} as values):
                 rest = f"{by[:12]} has the same weights, and goes on" if by else "Another machine computes the same"
-                self._begin(peer, record, values.get("reason", ""), f"{rest}. Nothing was lost.")
+                return self._begin(peer, record, values.get("reason", ""), f"{rest}. Nothing was lost.").peer
             case e.PNodeLost():
                 self._begin(event.peer, record, event.reason, "").session = record.session
+                return event.peer
             case _:
                 for incident in self._incidents:
                     if incident.session and incident.session == record.session:
                         _update_incident(incident, event)
+        return ""
 
     def _is_repeated(self, record: EventRecord, source: str) -> bool:
         """Whether this event was taken before: from another stream, or as another orchestrator's report of the same thing."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dcnr.client.dashboard.runs import WatchedRun
@@ -23,7 +23,8 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
         "doing": doing,
         "why": why,
         "flops": info.computed_flops,
-        "gflops": round(offered.gflops, 1) if 0 <= offered.gflops < 1e12 else 0,
+        "gflops": _speed(offered.gflops),
+        "architecture": offered.architecture[:20],
         "threads": offered.threads + offered.member_threads,
         "members": len(offered.member_bytes),
         "memory_bytes": offered.memory_bytes + sum(offered.member_bytes),
@@ -32,13 +33,36 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
         "upload_source": info.upload_source,
         "address": in_words(info.descriptor.addresses),
         "numeric_class": offered.numeric_class[:8],
+        "contributes": [part.session for part in info.contributions if part.computes],
         "trust": "untrusted" if info.untrusted else "certified" if info.operator else "local",
     }
     if offered.accelerator:
         row |= {"gpu": offered.accelerator[:80], "gpu_bytes": offered.accelerator_bytes}
+        row["gpu_gflops"] = _speed(offered.accelerator_gflops)
     if credit is not None:
         row |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
     return row
+
+
+def split_replicas(nodes: Sequence[m.NodeInfo]) -> list[dict[str, Any]]:
+    """Returns the name and the PNodes of each inference replica that runs in pipeline stages. The order of the stages is not reported.
+
+    Whole replicas of one model share a ``serving`` id too, but each has measured its speed before it is ready. Later stages never do."""
+    stages: dict[str, dict[str, m.ServingState]] = {}
+    for info in nodes:
+        for serving in info.servings:
+            if serving.state == "ready":
+                stages.setdefault(serving.serving, {})[info.descriptor.peer] = serving
+    return [
+        {"name": next(iter(hosts.values())).name or id[:12], "machines": list(hosts)}
+        for id, hosts in stages.items()
+        if len(hosts) > 1 and not all(stage.tokens_per_s for stage in hosts.values())
+    ]
+
+
+def _speed(gflops: float) -> float:
+    """Rounds a speed that a PNode claims; 0 if it is absurd, or a number that JSON lacks."""
+    return round(gflops, 1) if 0 <= gflops < 1e12 else 0
 
 
 def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, str, str]:

@@ -1,4 +1,4 @@
-"""A session's entry in the dashboard: its progress, loss curve, throughput and placement."""
+"""A session's entry in the dashboard: its progress, curves, throughput and placement."""
 
 from __future__ import annotations
 
@@ -11,10 +11,14 @@ from typing import Any
 from dcnr.client.description import SPEED_SECONDS, SPEED_STEPS, plain_reasons
 from dcnr.client.requests import ENDED_STATES
 from dcnr.errors import DCNRError
+from dcnr.membership.names import Names
 from dcnr.protocol import messages as m
 from dcnr.session.events import Evaluated, Placed, SessionEvent, StepDone, StoreIsFull, parse
 from dcnr.session.record import Record
 from dcnr.session.release import shown_source
+
+LOST_MACHINES = 40
+"""Most lost machines that a session's curves show, the newest ones: more lines would hide the curves."""
 
 
 class Curve:
@@ -70,6 +74,8 @@ class WatchedRun:
         """Newest step in the loss curve."""
         self.complete = False
         """Whether the dashboard has read the session's event stream to its end, and so has all its evaluations."""
+        self.elsewhere = False
+        """Whether another orchestrator owns the session, so that its events are missing from the event log that the dashboard reads."""
         self.why: Mapping[str, str] = {}
         """For each PNode, why the orchestrator placed VNodes of this session there, as the dashboard shows it."""
         self.full = ""
@@ -81,8 +87,14 @@ class WatchedRun:
         self._old = info.step
         """The session's step when the dashboard began to follow it. Steps up to it are replayed, so they say nothing about speed."""
         self._losses, self._validations = Curve(points), SparseCurve(points)
+        self._learning_rates = Curve(points)
+        self._unit_s = Curve(points)
+        """Seconds per token or example. The inverse of their mean is the throughput; a mean of throughputs would hide stalls."""
+        self._lost: deque[dict[str, Any]] = deque(maxlen=LOST_MACHINES)
         self._done: deque[tuple[int, float, int]] = deque(maxlen=SPEED_STEPS + 1)
         """(step, Unix time, tokens or examples) of the session's newest steps, from which the dashboard computes throughput."""
+        self._timed_step = 0
+        """Newest step that has arrived with its true time, and so in order with the losses of machines; 0 = none has."""
         self._unit = "tokens"
 
     @property
@@ -94,6 +106,12 @@ class WatchedRun:
         """Whether the dashboard has received the session's past events, so that its loss curve is complete."""
         return self.seen >= min(self.info.step, self.info.committed_step) if self.ongoing else self.complete
 
+    @property
+    def has_contributors(self) -> bool:
+        """Whether the session is data-parallel and was running at the time of the newest event."""
+        hosts = {place.peer for place in self.info.placement}
+        return bool(self._done and self.record and self.record.recipe.gradient_bits) and len(hosts) <= 1
+
     def take(self, event: SessionEvent, unix_s: float, *, logged: bool) -> None:
         """Applies an event: a possibly old one of the orchestrator's event log (``logged``), or one of the session's stream of all steps."""
         self.complete &= logged  # The stream continues, so the session was resumed.
@@ -103,8 +121,9 @@ class WatchedRun:
                 if not logged and event.step > self.seen:
                     self.seen = event.step
                     self._losses.add(event.step, event.loss)
-                if (logged or event.step > self._old) and (not self._done or event.step > self._done[-1][0]):
-                    self._done.append((event.step, unix_s, event.rows or event.tokens))
+                    self._learning_rates.add(event.step, event.learning_rate)
+                if (logged or (self.elsewhere and event.step > self._old)) and event.step > self._timed_step:
+                    self._time(event.step, unix_s, event.rows or event.tokens)
             case Evaluated():
                 self._validations.add(event.step, event.loss)
             case Placed():
@@ -117,6 +136,20 @@ class WatchedRun:
                 self._done.clear()  # A pause says nothing about the speed.
                 self.complete |= not logged
 
+    def _time(self, step: int, unix_s: float, count: int) -> None:
+        if self._done and count:
+            before, begun_s, _ = self._done[-1]
+            self._unit_s.add(step, max(unix_s - begun_s, 0.0) / (step - before) / count)
+        self._done.append((step, unix_s, count))
+        self._timed_step = step
+
+    def lose(self, peer: str) -> None:
+        """Notes that a machine was lost after the newest step, if that step is known."""
+        # The loss of an updater is reported twice, and a step may end in between.
+        repeated = any(one["peer"] == peer and one["step"] >= self._timed_step - 1 for one in self._lost)
+        if self._timed_step and not repeated:
+            self._lost.append({"step": self._timed_step, "peer": peer})
+
     def speed(self) -> dict[str, float]:
         """Returns the throughput and the remaining time, or nothing if they are unknown."""
         if self.info.state != "running" or len(self._done) < 2:
@@ -127,8 +160,10 @@ class WatchedRun:
         step_s = (ended_s - begun_s) / (last - first)
         return {"per_s": float(f"{count / step_s:.3g}"), "left_s": round((self.info.steps - self.info.step) * step_s)}
 
-    def row(self) -> dict[str, Any]:
+    def row(self, names: Names) -> dict[str, Any]:
         info = self.info
+        for lost in self._lost:  # The orchestrator forgets the name of a lost machine after a while.
+            lost.setdefault("name", names.of(lost["peer"][:12]))
         if info.validation:
             self.take(parse(Evaluated.kind, info.validation), 0.0, logged=True)
         return {
@@ -145,6 +180,9 @@ class WatchedRun:
             **self.speed(),
             "losses": self._losses.points(),
             "validations": self._validations.points(),
+            "learning_rates": self._learning_rates.points(),
+            "speeds": {step: float(f"{1 / unit_s:.3g}") for step, unit_s in self._unit_s.points().items() if unit_s},
+            "lost": list(self._lost),
             "placement": {place.vnode: place.peer for place in info.placement},
             "twins": {twin.peer: twin.twin for twin in info.twins},
             "settings": self._settings(),

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from dcnr.client.dashboard.journal import Journal
-from dcnr.client.dashboard.machines import machine
+from dcnr.client.dashboard.machines import machine, split_replicas
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.client.requests import ENDED_STATES
 from dcnr.config import Limits
@@ -49,8 +49,11 @@ class DashboardState:
         event = parse(record.kind, record.data)
         if record.session in self.runs:
             self.runs[record.session].take(event, record.unix_s, logged=logged)
-        if source:
-            self._journal.take(record, event, source, self._contributors)
+        if source and (lost := self._journal.take(record, event, source, self._contributors)):
+            for id, run in self.runs.items():
+                # The event of a lost contributor names no session.
+                if id == record.session or (not record.session and run.has_contributors):
+                    run.lose(lost)
 
     def state(self, status: m.Status, nodes: Sequence[m.NodeInfo]) -> dict[str, Any]:
         names = Names(nodes)
@@ -62,7 +65,7 @@ class DashboardState:
             for session in _sessions_of(info)
         )
         sessions: dict[str, dict[str, Any]] = {
-            id: run.row()
+            id: run.row(names)
             | {"working": working[id] if run.ongoing else 0}
             | {"reason": names.in_text(run.info.reason), "dataset_name": self.datasets.get(run.info.dataset, "")}
             for id, run in self.runs.items()
@@ -80,10 +83,12 @@ class DashboardState:
         return {
             "unix_s": status.unix_s,
             "totals": totals,
+            "community": bool(status.community),
             "problems": [names.in_text(text) for text in self._problems(machines)],
             "incidents": self._journal.incidents(names),
             "sessions": sessions,
             "machines": machines,
+            "split_replicas": split_replicas(nodes),
             "events": self._journal.events(names),
             "releases": list(map(_release, reversed(self.releases))),
             "talk": list(self._chat_models()),

@@ -196,8 +196,9 @@ class DashboardFeed:
             async for record in records:
                 assert isinstance(record, m.EventRecord)
                 # The log only has the events of its own orchestrator. Those without a number are repetitions.
-                elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
-                self._view.take(record, logged=False, source=run.info.owner if elsewhere and record.sequence else "")
+                run.elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
+                source = run.info.owner if run.elsewhere and record.sequence else ""
+                self._view.take(record, logged=False, source=source)
                 self._event_received.set()
 
     # --- details --------------------------------------------------------------------------------------------
