@@ -60,6 +60,9 @@ async def test_the_demo_shows_its_kill_and_its_model_answers():
         await page.keyboard.press("Enter")
         await page.locator("[role=log][aria-busy=false]").wait_for()
         assert await page.locator(".error").count() == 0
+        await shows(page, f"PNode-{killed} lost after step", f"{address.rstrip('/')}/v1")
+        for curve in ("Loss", "Learning rate", "Speed"):
+            await page.get_by_role("img", name=f"{curve} by step").locator(".lost").wait_for()
         await page.get_by_role("link", name="Datasets").click()
         await page.locator(".samples pre").nth(3).wait_for()
 

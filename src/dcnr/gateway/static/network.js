@@ -1,6 +1,7 @@
 // The gateway's dashboard: its views, and whether anything is wrong.
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { useLive } from "./live.js";
+import { Navigation } from "./navigation.js";
 import { Banner, Empty, Header } from "./parts.js";
 import { Datasets, Releases } from "./views/library.js";
 import { Events } from "./views/events.js";
@@ -10,6 +11,7 @@ import { Overview, Totals } from "./views/overview.js";
 import { Runs } from "./views/runs.js";
 import { duration, sentence } from "./words.js";
 
+// Title and view by route, in the order of the navigation.
 const VIEWS = {
   "": ["Overview", Overview],
   model: ["Model", Model],
@@ -58,9 +60,9 @@ function Page() {
     moved.current = true;
   }, [view, subject]);
   const live = state && !broken && !state.away;
-  const links = Object.entries(VIEWS).map(([name, [text]]) => html`<a href="#/${name}" aria-current=${name === view && "page"}>${text}</a>`);
+  const views = Object.entries(VIEWS).map(([route, [text]]) => [route, text]);
   return html`
-    <${Header} live=${live}>${state?.keyed && html`<nav aria-label="Views">${links}</nav>`}<//>
+    <${Header} live=${live}>${state?.keyed && html`<${Navigation} views=${views} current=${view} />`}<//>
     <main ref=${main} tabindex="-1">
       <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${view === ""} /></div>
       ${!state?.totals

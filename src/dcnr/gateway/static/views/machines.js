@@ -1,7 +1,8 @@
-// The list of machines, and the details of one.
+// The table of machines, the details of one, and the short list for the overview.
 import { html, useState } from "../vendor/htm-preact.js";
-import { Card, Dot, Empty, Facts, Search, colour, useSome } from "../parts.js";
+import { Card, Dot, Empty, Facts, Search, Table, colour, useSome } from "../parts.js";
 import { bytes, count, flop, number, sentence, share } from "../words.js";
+import { Exchanges } from "./exchanges.js";
 
 const ORDER = ["silent", "working", "waiting", "paused", "quarantined", "gone", "excluded"];
 const UPLINK_SOURCES = { measured: "measured", limited: "the limit of its volunteer", assumed: "assumed from other machines" };
@@ -17,6 +18,36 @@ export const ranked = (state) =>
     .map(([id, machine]) => ({ id, ...machine }))
     .sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || b.flops - a.flops || a.colour - b.colour);
 
+const NONE = html`<${Empty}>There is no machine here.<//>`;
+const gflops = (machine) => Math.max(machine.gflops, machine.gpu_gflops ?? 0);
+const device = (machine) => (machine.gpu ? `GPU ${machine.gpu}` : `CPU ${machine.architecture}`);
+const Bar = ({ machine, part, whole, title }) =>
+  html`<span class="bar" title=${title}><span style=${{ width: `${(100 * part) / (whole || 1)}%`, background: colour(machine.colour) }} /></span>`;
+
+// The table's columns: how each sorts, and its cell. `most` has the values at which the bars are full.
+const COLUMNS = {
+  Machine: {
+    compare: (a, b) => a.name.localeCompare(b.name, "en", { numeric: true }),
+    cell: (one) => html`<${Dot} number=${one.colour} hollow=${one.state !== "working"} /> <a href="#/machines/${one.id}">${one.name}</a><small class="doing">${one.doing}</small>`,
+  },
+  Speed: {
+    compare: (a, b) => gflops(b) - gflops(a),
+    cell: (one, most) => html`${number(Math.round(gflops(one)))} <span class="muted">GFLOP/s</span><${Bar} machine=${one} part=${gflops(one)} whole=${most.gflops} />`,
+  },
+  Memory: {
+    compare: (a, b) => b.memory_bytes - a.memory_bytes,
+    cell: (one) => html`${bytes(one.memory_bytes)}<small>${bytes(one.free_bytes)} free</small>`,
+  },
+  Device: {
+    compare: (a, b) => device(b).localeCompare(device(a)) || b.threads - a.threads,
+    cell: (one) => html`${device(one)}<small>${one.gpu ? bytes(one.gpu_bytes) : count(one.threads, "thread")}${one.members > 0 && `, group of ${one.members + 1}`}</small>`,
+  },
+  Work: {
+    compare: (a, b) => b.flops - a.flops,
+    cell: (one, most) => html`${share(one.flops, most.flops)} <span class="muted">so far</span><${Bar} machine=${one} part=${one.flops} whole=${most.flops} title=${flop(one.flops)} />`,
+  },
+};
+
 export const MachineList = ({ machines, total }) =>
   machines.length
     ? html`
@@ -27,13 +58,12 @@ export const MachineList = ({ machines, total }) =>
             <a href="#/machines/${one.id}">${one.name}</a>
             <span class="done">${one.flops ? html`${share(one.flops, total)} <span class="muted">of the work so far</span>` : ""}</span>
             <span class="doing">${one.doing}</span>
-            <span class="bar" title=${flop(one.flops)}><span style=${{ width: `${(100 * one.flops) / (total || 1)}%`, background: colour(one.colour) }} /></span>
+            <${Bar} machine=${one} part=${one.flops} whole=${total} title=${flop(one.flops)} />
           </li>`)}
       </ul>`
-    : html`<${Empty}>There is no machine here.<//>`;
+    : NONE;
 
 const Machine = ({ machine, id, total }) => html`
-  <p><a href="#/machines">← All machines</a></p>
   <${Card} name="training">
     <h1><${Dot} number=${machine.colour} hollow=${machine.state !== "working"} /> ${machine.name}</h1>
     <p>${sentence(machine.doing)} <span class="muted">${sentence(machine.why)}</span></p>
@@ -46,7 +76,7 @@ const Machine = ({ machine, id, total }) => html`
     <${Facts} rows=${[
       ["Group", machine.members > 0 && `It leads ${count(machine.members, "other machine")}, whose threads and memory are included`],
       ["Threads", number(machine.threads)],
-      ["GPU", machine.gpu && `${machine.gpu}, ${bytes(machine.gpu_bytes)}, for sessions with --exact mixed`],
+      ["GPU", machine.gpu && `${machine.gpu}, ${bytes(machine.gpu_bytes)}, ${number(machine.gpu_gflops)} GFLOP/s, for sessions with --exact mixed`],
       ["Memory free", bytes(machine.free_bytes)],
       ["Uplink", machine.upload_source ? `Sends ${number(Math.round(machine.upload_bytes_per_s / 12500) / 10)} Mbit/s, ${UPLINK_SOURCES[machine.upload_source]}` : "Not known to be slower than a local network"],
       ["Trust", TRUST[machine.trust]],
@@ -59,13 +89,26 @@ const Machine = ({ machine, id, total }) => html`
 
 export function Machines({ state, subject }) {
   const [query, setQuery] = useState("");
-  const matches = ranked(state).filter((one) => `${one.name} ${one.state} ${one.id}`.toLowerCase().includes(query.toLowerCase()));
-  const [shown, more] = useSome(matches, 60);
+  const [order, setOrder] = useState("");
+  const matches = ranked(state).filter((one) => `${one.name} ${one.state} ${device(one)} ${one.id}`.toLowerCase().includes(query.toLowerCase()));
+  const [shown, more] = useSome(order ? matches.sort(COLUMNS[order].compare) : matches, 25);
   const { machines, threads, memory_bytes, flops } = state.totals;
-  if (subject in state.machines) return html`<${Machine} machine=${state.machines[subject]} id=${subject} total=${flops} />`;
-  return html`
-    <${Card} title="Machines" name="wide" aside=${html`<${Search} label="Find a machine" value=${query} onInput=${setQuery} />`}>
+  const single = subject in state.machines;
+  const wanted = new Set(single ? [subject] : matches.map((one) => one.id));
+  const most = { gflops: Math.max(...matches.map(gflops)), flops };
+  const head = Object.keys(COLUMNS).map((name) => html`<button aria-pressed=${String(name === order)} onClick=${() => setOrder(name === order ? "" : name)}>${name}</button>`);
+  const table = html`
+    <${Card} title="Machines" name="fleet" aside=${html`<${Search} label="Find a machine" value=${query} onInput=${setQuery} />`}>
       <p class="muted">${count(machines, "machine")} with ${count(threads, "thread")} and ${bytes(memory_bytes)}. Computed so far: ${flop(flops)}.</p>
-      <${MachineList} machines=${shown} total=${flops} />${more}
+      <${Table} label="Table of machines" head=${head}>
+        ${shown.map((one) => html`<tr key=${one.id} class=${one.state}>${Object.values(COLUMNS).map(({ cell }) => html`<td>${cell(one, most)}</td>`)}</tr>`)}
+      <//>
+      ${!shown.length && NONE}${more}
     <//>`;
+  return html`
+    ${single && html`<p><a href="#/machines">← All machines</a></p>`}
+    <div class="beside">
+      ${single ? html`<${Machine} machine=${state.machines[subject]} id=${subject} total=${flops} />` : table}
+      <${Exchanges} state=${state} wanted=${(id) => wanted.has(id)} />
+    </div>`;
 }

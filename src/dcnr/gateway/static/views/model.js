@@ -3,7 +3,7 @@ import { html, useMemo, useState } from "../vendor/htm-preact.js";
 import { useAsked } from "../live.js";
 import { Asked, Card, Dot, Empty, Table, colour, useSome } from "../parts.js";
 import { amount, count, number } from "../words.js";
-import { sessionsOf } from "./runs.js";
+import { hostsOf, isDataParallel, sessionsOf } from "./runs.js";
 
 const HOSTS = 24;
 
@@ -55,8 +55,8 @@ function Block({ block, host }) {
 function Placement({ model, session, machines }) {
   const [blocks, more] = useSome(useMemo(() => blocksOf(model.vnodes), [model]), 60);
   const host = (vnode) => machines[session.placement[vnode.id]];
-  const hosts = [...new Set(Object.values(session.placement))].filter((id) => id in machines);
-  const dataParallel = session.settings["gradient bits"] > 0 && hosts.length === 1;
+  const hosts = hostsOf(session).filter((id) => id in machines);
+  const dataParallel = isDataParallel(session);
   const twin = (id) => machines[session.twins[id]] && `, the same on ${machines[session.twins[id]].name}`;
   return html`
     <p class="muted">

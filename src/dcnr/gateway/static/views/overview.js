@@ -1,6 +1,6 @@
-// The first view: what is trained, how fast, and by whom. Without a key, only totals.
+// The first view: what is trained, how fast and by whom, and how to take part. Without a key, only totals.
 import { html } from "../vendor/htm-preact.js";
-import { Chart } from "../chart.js";
+import { Curves } from "../chart.js";
 import { key, useAsked } from "../live.js";
 import { Card, Empty, Facts } from "../parts.js";
 import { amount, bytes, count, duration, flop, number, sentence, speed } from "../words.js";
@@ -15,8 +15,6 @@ function Training({ session, state, live }) {
   const { data: model } = useAsked(`api/v1/sessions/${session.id}/model`);
   const size = model && `${amount(model.vnodes.reduce((sum, vnode) => sum + vnode.parameters, 0))} parameters`;
   const about = [session.name !== session.model && `model ${session.model}`, size, session.dataset_name && `dataset ${session.dataset_name}`, session.settings.exact?.startsWith("mixed") && session.settings.exact];
-  const curves = [{ label: "training", colour: 0, points: session.losses }];
-  if (Object.keys(session.validations).length) curves.push({ label: "validation", colour: 3, points: session.validations, marks: true });
   const soon = isOngoing(session) && "…";
   const fine = live && session.state === "running" && !state.problems.length;
   return html`
@@ -32,9 +30,23 @@ function Training({ session, state, live }) {
         ["Time left", session.per_s ? duration(session.left_s) : soon],
         ["Machines at work", isOngoing(session) && `${number(session.working)} of ${number(state.totals.machines)}`],
       ]} />
-      <h2>Loss <span class="muted">by step; the lower, the more it has learned</span></h2>
-      ${Object.keys(session.losses).length ? html`<${Chart} curves=${curves} />` : html`<${Empty}>The curve begins with the first step.<//>`}
+      ${Object.keys(session.losses).length ? html`<${Curves} sessions=${[{ ...session, colour: 0 }]} />` : html`<${Empty}>The curves begin with the first step.<//>`}
     </section>`;
+}
+
+function Access({ state }) {
+  const api = state.public_url ? `${state.public_url}/v1` : new URL("v1", location.href).href;
+  const machines = state.community
+    ? html`<code>dcnr invite</code> prints an invite for <code>dcnr join</code>. With <code>--for NAME</code>, its machines belong to that person.`
+    : html`Only a community has invites, and this network has none. <code>dcnr up --listen 0.0.0.0:50050</code> founds one; then run <code>dcnr invite</code>.`;
+  return html`
+    <${Card} title="Connect and invite" name="access">
+      <${Facts} rows=${[
+        ["API address", html`<code>${api}</code> is the base URL for OpenAI clients.`],
+        ["Invite people", html`<code>dcnr people add NAME</code> gives a person their own key.`],
+        ["Invite machines", machines],
+      ]} />
+    <//>`;
 }
 
 export function Overview({ state, subject, live }) {
@@ -54,6 +66,7 @@ export function Overview({ state, subject, live }) {
         <${Card} title="Machines" aside=${machines.length > MACHINES && html`<a href="#/machines">All ${number(machines.length)}</a>`}>
           <${MachineList} machines=${machines.slice(0, MACHINES)} total=${state.totals.flops} />
         <//>
+        <${Access} state=${state} />
         <${Talk} models=${state.talk} />
       </div>
     </div>`;

@@ -1,10 +1,13 @@
 // Sessions side by side: their curves, their results and their settings.
 import { html, useState } from "../vendor/htm-preact.js";
-import { Chart } from "../chart.js";
+import { Curves } from "../chart.js";
 import { Card, Dot, Empty, Table } from "../parts.js";
-import { moment, number, speed } from "../words.js";
+import { moment, number, speed, unit } from "../words.js";
 
 export const isOngoing = (session) => !["finished", "failed", "stopped", "suspended"].includes(session.state);
+export const hostsOf = (session) => [...new Set(Object.values(session.placement))];
+// With quantized gradients, a model that no machine can hold, or a session with twins, is a pipeline all the same.
+export const isDataParallel = (session) => session.settings["gradient bits"] > 0 && session.settings.redundancy < 2 && hostsOf(session).length === 1;
 
 // The sessions: ongoing ones first, then the newest. Each `title` is unique.
 export function sessionsOf(state) {
@@ -22,7 +25,7 @@ const RESULTS = {
   step: (one) => `${number(one.step)} of ${number(one.steps)}`,
   loss: (one) => one.loss?.toFixed(4),
   "validation loss": (one) => Object.values(one.validations).at(-1),
-  speed: (one) => one.per_s && `${speed(one.per_s)} ${one.unit}/s`,
+  speed: (one) => one.per_s && `${speed(one.per_s)} ${unit(one)}/s`,
   created: (one) => moment(one.created_unix_s),
 };
 
@@ -39,8 +42,8 @@ export function Runs({ state }) {
       <${Dot} number=${one.colour} /> ${one.title}
     </label>`);
   return html`
-    <${Card} title="Loss by step">
-      ${drawn.length ? html`<${Chart} curves=${drawn.map((one) => ({ label: one.title, colour: one.colour, points: one.losses }))} />` : html`<${Empty}>No curve is shown.<//>`}
+    <${Card} title="Curves">
+      ${drawn.length ? html`<${Curves} sessions=${drawn} />` : html`<${Empty}>No curve is shown.<//>`}
     <//>
     <${Card} title="Results and settings" aside=${sessions.length > 1 && html`<span class="muted">Settings that differ are marked.</span>`}>
       <${Table} label="Runs" head=${["Run", ...head]}>
