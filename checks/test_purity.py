@@ -27,6 +27,7 @@ PURE = (
     "session",
     "membership",
     "trust",
+    "people",
     "orchestrator",
     "pnode",
     "inference.scheduler",
@@ -72,6 +73,8 @@ EXTRA = {
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},
     "dcnr.membership.names": {"re"},
+    "dcnr.people.directory": {"unicodedata"},
+    "dcnr.people.examples": {"unicodedata"},
     # When a result was wrong, in words.
     "dcnr.trust.ledger": {"datetime"},
     # "Did you mean ...?" in its errors.

@@ -1,0 +1,156 @@
+"""The directory of people: their names, the hashes of their keys, their invites, and the address at which they reach a gateway."""
+
+from __future__ import annotations
+
+import hashlib
+import unicodedata
+from dataclasses import dataclass
+
+from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
+from dcnr.people.log import Entry, LogState
+from dcnr.session.dataset import is_sha256
+
+KEY_PREFIX = "dcnr-person-"
+"""The beginning of every personal key, by which a gateway tells it from its own API keys."""
+OWNER = "owner"
+"""Id and name of the person who runs a network without a community. The owner needs no personal key."""
+NAME_CHARACTERS = 60
+PEOPLE_MOST = 1000
+"""Most people of a network. Every gateway fetches all their key hashes every few seconds, about 100 KB."""
+UNKNOWN_KEY = "this personal key is unknown, or its person was removed: ask for a new link"
+
+
+def key_sha256(key: str) -> str:
+    """The hash that is stored in place of a personal key. Keys have 192 random bits, so it needs no salt."""
+    return hashlib.sha256(key.encode(errors="replace")).hexdigest()
+
+
+@dataclass(slots=True, kw_only=True)
+class Person:
+    id: str
+    name: str
+    key_sha256: str = ""
+    added_unix_s: float = 0.0
+    named: bool = False
+    """Whether the person agrees to be named in the provenance of releases."""
+    invites: tuple[str, ...] = ()
+    """Ids of the invites whose machines belong to the person."""
+
+
+def _folded(name: str) -> str:
+    return unicodedata.normalize("NFKC", name).casefold()
+
+
+class Directory(LogState):
+    """The people who were added and not removed."""
+
+    folder = "directory"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.people: dict[str, Person] = {}
+        """The people by id, in the order in which they were added."""
+        self.removed: dict[str, Person] = {}
+        """The removed people by id, so that their submissions can still be withdrawn. Their keys are invalid."""
+        self.owner = Person(id=OWNER, name=OWNER)
+        self._urls: dict[bool, str] = {}
+        """The newest address of a gateway, by whether it was given as ``--public-url``."""
+
+    @property
+    def url(self) -> str:
+        """The address for personal links; '' = no gateway has announced one."""
+        return self._urls.get(True) or self._urls.get(False, "")
+
+    def get(self, id: str) -> Person | None:
+        return self.owner if id == OWNER else self.people.get(id)
+
+    def by_name(self, name: str) -> Person | None:
+        """Finds a person by name, whatever its letter case and Unicode form."""
+        return next((one for one in self.people.values() if _folded(one.name) == _folded(name.strip())), None)
+
+    def find(self, name: str) -> Person:
+        """Finds a person by name. Raises :class:`UnknownName`."""
+        if (person := self.by_name(name)) is None:
+            raise UnknownName(f"there is no person {name!r}: `dcnr people list` shows all")
+        return person
+
+    def find_removable(self, name: str) -> list[Person]:
+        """Finds the person with this name, or else all removed ones who had it. Raises :class:`UnknownName`."""
+        former = [one for one in self.removed.values() if _folded(one.name) == _folded(name.strip())]
+        return former if former and self.by_name(name) is None else [self.find(name)]
+
+    def authenticate(self, key: str, *, community: bool) -> Person:
+        """Returns the person with this key; '' = the owner. Raises :class:`NotAdmitted`, and :class:`Refused` if there is no owner."""
+        if not key and community:
+            raise Refused("in a community, this needs a personal key: `dcnr people add NAME` prints one")
+        if not key:
+            return self.owner
+        digest = key_sha256(key)
+        if (person := next((one for one in self.people.values() if one.key_sha256 == digest), None)) is None:
+            raise NotAdmitted(UNKNOWN_KEY)
+        return person
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def add(self, name: str, digest: str, unix_s: float) -> Entry | None:
+        """Adds a person whose key has the hash ``digest``."""
+        name = name.strip()
+        if not 0 < len(name) <= NAME_CHARACTERS or not name.isprintable() or _folded(name) == OWNER:
+            raise UsageError(
+                f"expected a name of 1 to {NAME_CHARACTERS} printable characters other than {OWNER!r}, found {name[:80]!r}"
+            )
+        if (known := self.by_name(name)) is not None:
+            if known.key_sha256 == digest:
+                return None
+            raise UsageError(
+                f"there is a person {known.name!r} already: choose another name, or replace a lost key with `dcnr people renew`"
+            )
+        if len(self.people) >= PEOPLE_MOST:
+            raise Refused(f"a network has at most {PEOPLE_MOST:,} people: remove some first")
+        self._check_new(digest)
+        id = hashlib.sha256(f"{self.position}/{digest}".encode()).hexdigest()[:16]
+        return {"do": "add", "person": id, "name": name, "key_sha256": digest, "unix_s": unix_s}
+
+    def renew(self, name: str, digest: str) -> Entry | None:
+        """Replaces a person's key."""
+        if (person := self.find(name)).key_sha256 == digest:
+            return None
+        self._check_new(digest)
+        return {"do": "renew", "person": person.id, "key_sha256": digest}
+
+    def _check_new(self, digest: str) -> None:
+        if not is_sha256(digest) or any(one.key_sha256 == digest for one in self.people.values()):
+            raise UsageError("expected the sha256 of a new key")
+
+    def remove(self, id: str) -> Entry | None:
+        return {"do": "remove", "person": id} if id in self.people else None
+
+    def tie(self, name: str, invite: str) -> Entry | None:
+        """Makes the machines that join with an invite those of a person."""
+        person = self.find(name)
+        if any(invite in one.invites for one in self.people.values()):
+            return None
+        return {"do": "tie", "person": person.id, "invite": invite}
+
+    def consent(self, person: Person, named: bool) -> Entry | None:
+        return None if person.named == named else {"do": "consent", "person": person.id, "named": named}
+
+    def announce(self, url: str, public: bool) -> Entry | None:
+        return None if self._urls.get(public) == url else {"do": "gateway", "url": url, "public": public}
+
+    def _apply(self, entry: Entry) -> None:
+        person = self.get(entry.get("person", ""))
+        match entry["do"]:
+            case "add":
+                id, name, digest = str(entry["person"]), str(entry["name"]), str(entry["key_sha256"])
+                self.people[id] = Person(id=id, name=name, key_sha256=digest, added_unix_s=float(entry["unix_s"]))
+            case "renew" if person:
+                person.key_sha256 = str(entry["key_sha256"])
+            case "remove":
+                self.removed[entry["person"]] = self.people.pop(entry["person"])
+            case "tie" if person:
+                person.invites += (str(entry["invite"]),)
+            case "consent" if person:
+                person.named = bool(entry["named"])
+            case "gateway":
+                self._urls[bool(entry["public"])] = str(entry["url"])

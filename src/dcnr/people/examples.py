@@ -1,0 +1,137 @@
+"""The content of a submission: a conversation with a good answer, a bad answer or both. Also chooses which examples are held out."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import unicodedata
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.errors import InvalidData
+
+EXAMPLE_BYTES = 32 << 10
+"""Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
+BATCH_EXAMPLES = 1000
+"""Most examples in one request. They become one log entry of 70 KB."""
+BATCH_BYTES = 3 << 20
+"""Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
+_ROLES = ("system", "user", "assistant")
+
+Message = Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RatedExample:
+    """A prompt with an answer to learn (``chosen``), one to avoid (``rejected``), or both; '' = there is none."""
+
+    prompt: tuple[Message, ...]
+    """The conversation before the answer. It ends with a message of the user."""
+    chosen: str = ""
+    rejected: str = ""
+
+    @property
+    def messages(self) -> tuple[Message, ...]:
+        """The conversation with the chosen answer."""
+        return *self.prompt, {"role": "assistant", "content": self.chosen}
+
+    @property
+    def turns(self) -> list[str]:
+        """The :func:`question_sha256` of each message of the user."""
+        return [question_sha256(one["content"]) for one in self.prompt if one["role"] == "user"]
+
+    def to_json(self) -> dict[str, Any]:
+        return {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}
+
+    def to_bytes(self, **more: str | int) -> bytes:
+        """Returns the canonical JSON, with further fields."""
+        return json.dumps(self.to_json() | more, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
+
+    @staticmethod
+    def from_bytes(data: bytes) -> RatedExample:
+        """Parses a stored or sent example. Raises :class:`InvalidData`."""
+        try:
+            return RatedExample.from_json(json.loads(data))
+        except (ValueError, RecursionError) as error:
+            raise InvalidData(f"the example is not JSON: {error}") from error
+
+    @staticmethod
+    def from_json(value: Any) -> RatedExample:
+        """Checks and converts an example. Raises :class:`InvalidData`."""
+        if not isinstance(value, dict) or not isinstance(value.get("prompt"), list):
+            raise InvalidData('expected {"prompt": [messages], "chosen": "a good answer", "rejected": "a bad answer"}')
+        prompt = tuple(map(_message, value["prompt"]))
+        if not prompt or prompt[-1]["role"] != "user" or not prompt[-1]["content"].strip():
+            raise InvalidData("expected a question of the user before the answer")
+        if any(one["role"] == "system" for one in prompt[1:]):
+            raise InvalidData("only the first message can be a system prompt")
+        chosen, rejected = (_text(value.get(name, "")).strip() for name in ("chosen", "rejected"))
+        if chosen == rejected:
+            raise InvalidData("the better answer is the same as the model's" if chosen else "the answer is empty")
+        example = RatedExample(prompt=prompt, chosen=chosen, rejected=rejected)
+        try:
+            size = len(example.to_bytes())
+        except UnicodeEncodeError as error:
+            raise InvalidData("expected text without lone surrogates (halves of characters)") from error
+        if size > EXAMPLE_BYTES:
+            raise InvalidData(f"an example has at most {EXAMPLE_BYTES:,} bytes, found {size:,}: shorten it")
+        return example
+
+
+def _message(value: Any) -> Message:
+    if not isinstance(value, dict) or value.get("role") not in _ROLES:
+        raise InvalidData(f"expected messages with a content and one of the roles {', '.join(_ROLES)}")
+    return {"role": value["role"], "content": _text(value.get("content"))}
+
+
+def _text(value: Any) -> str:
+    if not isinstance(value, str):
+        raise InvalidData(f"expected text, found {json.dumps(value)[:40]}")
+    return value
+
+
+def check_batch(count: int, size_bytes: int = 0) -> None:
+    """Raises :class:`InvalidData` unless so many examples of this total size can be submitted at once."""
+    if not count:
+        raise InvalidData("found no example")
+    if count > BATCH_EXAMPLES or size_bytes > BATCH_BYTES:
+        raise InvalidData(
+            f"at most {BATCH_EXAMPLES:,} examples and {BATCH_BYTES >> 20} MiB can be submitted at once: divide them"
+        )
+
+
+def question_sha256(text: str) -> str:
+    """The hash of a question, whatever its letter case, spacing and final punctuation."""
+    words = unicodedata.normalize("NFKC", text).casefold().split()
+    return hashlib.sha256(" ".join(words).rstrip(" ?!.").encode()).hexdigest()
+
+
+def held_out(
+    examples: Sequence[Sequence[str]], splits: Sequence[str], earlier: Iterable[str], wanted: int
+) -> tuple[list[bool], list[str]]:
+    """Decides which examples of a new dataset version are held out, aiming at ``wanted``. Also returns the newly held-out questions.
+
+    ``examples``: the :attr:`RatedExample.turns` of each. ``splits``: its split in earlier versions, ``train``, ``validation`` or '' if it is
+    new. ``earlier``: the questions that were held out before. Old examples keep their split. A new one is held out if it has a held-out
+    question in any turn, because training learns all answers. Some example is always left for training.
+    """
+    questions, containing = set(earlier), defaultdict[str, set[int]](set)
+    for number, turns in enumerate(examples):
+        for turn in turns:
+            containing[turn].add(number)
+    held = {
+        number
+        for number, (turns, split) in enumerate(zip(examples, splits, strict=True))
+        if split == "validation" or (not split and not questions.isdisjoint(turns))
+    }
+    new = []
+    for question in sorted({turns[0] for turns in examples} - questions):
+        if len(held) >= wanted:
+            break
+        more = containing[question] - held
+        if len(held) + len(more) <= min(2 * wanted, len(examples) - 1) and not any(splits[number] for number in more):
+            held |= more
+            new.append(question)
+    return [number in held for number in range(len(examples))], new

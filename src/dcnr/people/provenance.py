@@ -1,0 +1,40 @@
+"""Puts the provenance of a release into words, for its page, ``dcnr model show`` and its model card."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dcnr.people.votes import describe
+
+
+def contributions(provenance: Mapping[str, Any], quote: Callable[[str], str] = str) -> dict[str, str]:
+    """Returns by label who has contributed to a release, and how it was checked. ``provenance``: the reply to
+    :class:`~dcnr.protocol.people.GetProvenance`. ``quote`` is applied to every name that a user has chosen."""
+
+    def credits(field: str, one: str, several: str) -> str:
+        named, others = provenance[field]["named"], provenance[field]["others"]
+        unnamed = f"{others:,} unnamed {one if others == 1 else several}" if others else ""
+        return " and ".join(filter(None, (", ".join(map(quote, named)), unnamed)))
+
+    facts = {}
+    if "machines" in provenance:
+        version, audits = provenance["dataset_version"], provenance["audits"]
+        losses = ", ".join(f"{loss:.4f} at step {step:,}" for step, loss in provenance["validation_losses"])
+        facts = {
+            "Dataset version": f"community-v{version}, handle {provenance['dataset'][:12]}"
+            if version
+            else f"handle {provenance['dataset'][:12]}" * bool(provenance["dataset"]),
+            "Examples by": credits("authors", "person", "people"),
+            "Reviewed by": credits("reviewers", "person", "people"),
+            "Machines": credits("machines", "machine", "machines"),
+            "Machines lent by": credits("volunteers", "person", "people"),
+            "Audits": ("not recorded" if provenance["community"] else "none without a community")
+            if audits is None
+            else f"{audits['audited_steps']:,} of {audits['steps']:,} steps that machines took were checked by other machines; "
+            f"machines caught with wrong results: {audits['quarantines']}",
+            "Validation loss": losses or "not measured",
+        }
+    if (vote := provenance.get("vote")) is not None:
+        facts["Vote"] = f"number {vote['vote']}, {describe(vote)}"
+    return {label: text for label, text in facts.items() if text}

@@ -1,0 +1,244 @@
+"""The state of all submissions: their reviews, withdrawals, and the dataset versions that were frozen from them. It has no texts."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dcnr.errors import Refused, Unavailable, UnknownName
+from dcnr.people.examples import RatedExample
+from dcnr.people.log import Entry, LogState
+
+DATASET = "community"
+"""The name by which commands mean the approved examples. Their frozen versions are the datasets ``community-v1`` and so on."""
+PENDING, APPROVED, REJECTED, WITHDRAWN = "pending", "approved", "rejected", "withdrawn"
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Submission:
+    id: str
+    """The sha256 of the stored text."""
+    number: int
+    """Position among all submissions, from 1."""
+    author: str
+    unix_s: float
+    trains: bool
+    """Whether it has a good answer, and so can become a training example."""
+    status: str = PENDING
+    reviews: dict[str, bool] = field(default_factory=dict)
+    """Whether each reviewer has approved, by the reviewer's id."""
+    approved_at: int = 0
+    """Number of the log entry that made it approved; 0 = none has."""
+    split: str = ""
+    """``train`` or ``validation`` once it is in a frozen dataset."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Version:
+    """A frozen state of the approved examples. Each tokenizer and chat template makes another dataset of it."""
+
+    number: int
+    position: int
+    """Number of the newest log entry that the version reflects."""
+    authors: Mapping[str, int]
+    """Number of examples by person id."""
+    reviewers: Mapping[str, int]
+    """Number of reviews of these examples by person id."""
+
+
+class Submissions(LogState):
+    """All submissions. A review and the search for the next one to review take constant time, amortized."""
+
+    folder = "submissions"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.all: list[Submission] = []
+        self.by_id: dict[str, Submission] = {}
+        self.by_author: dict[str, dict[str, Submission]] = {}
+        """Each person's submissions that are not withdrawn, the oldest first."""
+        self.withdrawn: set[str] = set()
+        """Ids of deleted texts, including those that were stored but never logged. They cannot be submitted again."""
+        self.counts: Counter[str] = Counter()
+        """Number of submissions by status."""
+        self.approvals = 0
+        """Approvals that a submission needs. As many rejections, but at least one, reject it."""
+        self.versions: list[Version] = []
+        self.datasets: dict[str, Version] = {}
+        self.held_out: list[Submission] = []
+        self.held_out_questions: list[str] = []
+        """Hashes of the held-out questions. They stay after a withdrawal, as the frozen text does."""
+        self._charter = 0
+        """Version of the charter from which ``approvals`` comes."""
+        self._changed_at = 0
+        """Number of the newest log entry that has changed the set of training examples."""
+        self._barred: Counter[str] = Counter()
+        """Number of pending submissions that each person cannot review, as their author or reviewer."""
+        self._cursors: dict[str, int] = {}
+        """For each reviewer, the number of submissions at the beginning of ``all`` that offer nothing to review."""
+
+    # --- queries --------------------------------------------------------------------------------------------
+
+    def waiting_for(self, person: str) -> int:
+        """The number of submissions that a person can review."""
+        return self.counts[PENDING] - self._barred[person]
+
+    def to_review(self, person: str, after: int) -> Iterator[Submission]:
+        """Yields the submissions that a person can review and whose number is above ``after``, the oldest first."""
+        cursor = self._cursors.get(person, 0)
+        while cursor < len(self.all) and not _reviewable(self.all[cursor], person):
+            cursor += 1
+        self._cursors[person] = cursor
+        return (self.all[at] for at in range(max(cursor, after), len(self.all)) if _reviewable(self.all[at], person))
+
+    def approved(self, position: int, after: int = 0) -> Iterator[Submission]:
+        """Yields the submissions that were approved up to a log position and are not withdrawn, from number ``after`` + 1 on."""
+        later = (self.all[at] for at in range(max(after, 0), len(self.all)))
+        return (one for one in later if one.status == APPROVED and one.approved_at <= position)
+
+    def next_version(self, position: int) -> int:
+        """The number that freezing at a log position gives: that of the newest version if no example has changed since."""
+        unchanged = bool(self.versions) and self._changed_at <= min(self.versions[-1].position, position)
+        return len(self.versions) + (not unchanged)
+
+    def text_of(self, example: RatedExample, author: str) -> tuple[str, bytes]:
+        """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn."""
+        attempt = 0
+        while (
+            id := hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
+        ) in self.withdrawn:
+            attempt += 1
+        return id, data
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def require(self, approvals: int, charter: int) -> Entry | None:
+        """Applies a charter's number of approvals to all submissions that are not decided yet."""
+        if approvals == self.approvals or charter <= self._charter:
+            return None
+        return {"do": "require", "approvals": approvals, "charter": charter}
+
+    def submit(self, author: str, trains: Mapping[str, bool], unix_s: float) -> Entry | None:
+        """Logs stored texts. ``trains`` tells by id whether each has a good answer."""
+        new = {id: good for id, good in trains.items() if id not in self.by_id}
+        if not self.withdrawn.isdisjoint(new):
+            raise Unavailable("the examples took too long to be stored: submit them again")
+        return {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())} if new else None
+
+    def review(self, person: str, id: str, approve: bool) -> Entry | None:
+        """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
+        if (submission := self.by_id.get(id)) is None:
+            raise UnknownName("there is no such submission")
+        if submission.author == person:
+            raise Refused("nobody reviews their own submission")
+        return (
+            {"do": "review", "person": person, "id": id, "approve": approve}
+            if _reviewable(submission, person)
+            else None
+        )
+
+    def own(self, person: str, ids: Sequence[str]) -> None:
+        """Raises :class:`UnknownName` unless the person is the author of all these submissions."""
+        if any(id not in self.by_id or self.by_id[id].author != person for id in ids):
+            raise UnknownName("you have no such submission")
+
+    def withdraw(self, ids: Iterable[str]) -> Entry | None:
+        new = [id for id in ids if id not in self.withdrawn]
+        return {"do": "withdraw", "ids": new} if new else None
+
+    def freeze(
+        self, dataset: str, version: int, position: int, held_out: Sequence[str], questions: Sequence[str]
+    ) -> Entry | None:
+        """Records that ``dataset`` has the examples that were approved at ``position``. ``held_out``: the ids of those that are held out for
+        the first time, and ``questions`` the hashes of such questions."""
+        if dataset in self.datasets:
+            return None
+        existing = 0 < version <= len(self.versions)
+        if existing and not held_out and self.next_version(position) == version:
+            return {"do": "dataset", "dataset": dataset, "version": version}
+        if version != len(self.versions) + 1:
+            raise Unavailable("the examples were frozen by somebody else at the same time: try again")
+        return {
+            "do": "freeze",
+            "dataset": dataset,
+            "position": position,
+            "held_out": list(held_out),
+            "questions": list(questions),
+        }
+
+    # --- entries --------------------------------------------------------------------------------------------
+
+    def _apply(self, entry: Entry) -> None:
+        match entry["do"]:
+            case "require":
+                self.approvals, self._charter = int(entry["approvals"]), int(entry["charter"])
+                for submission in self.all:
+                    self._judge(submission)
+            case "submit":
+                author, unix_s = str(entry["person"]), float(entry["unix_s"])
+                for id, trains in entry["texts"]:
+                    self._add(Submission(id=id, number=len(self.all) + 1, author=author, unix_s=unix_s, trains=trains))
+            case "review" if _reviewable(submission := self.by_id[entry["id"]], entry["person"]):
+                submission.reviews[entry["person"]] = bool(entry["approve"])
+                self._barred[entry["person"]] += 1
+                self._judge(submission)
+            case "withdraw":
+                self.withdrawn.update(entry["ids"])
+                for submission in filter(None, map(self.by_id.get, entry["ids"])):
+                    self.by_author[submission.author].pop(submission.id, None)
+                    self._become(submission, WITHDRAWN)
+            case "freeze":
+                self.datasets[entry["dataset"]] = self._frozen(int(entry["position"]), set(entry["held_out"]))
+                self.held_out_questions += entry["questions"]
+            case "dataset":
+                self.datasets[entry["dataset"]] = self.versions[entry["version"] - 1]
+
+    def _add(self, submission: Submission) -> None:
+        if self.by_id.setdefault(submission.id, submission) is submission:
+            self.all.append(submission)
+            self.by_author.setdefault(submission.author, {})[submission.id] = submission
+            self.counts[PENDING] += 1
+            self._barred[submission.author] += 1
+            self._judge(submission)
+
+    def _judge(self, submission: Submission) -> None:
+        if submission.status != PENDING:
+            return
+        approvals = sum(submission.reviews.values())
+        if len(submission.reviews) - approvals >= max(self.approvals, 1):
+            self._become(submission, REJECTED)
+        elif approvals >= self.approvals:
+            submission.approved_at = self.position
+            self._become(submission, APPROVED)
+
+    def _become(self, submission: Submission, status: str) -> None:
+        if submission.status == PENDING:
+            self._barred.subtract((submission.author, *submission.reviews))
+        if submission.trains and APPROVED in (submission.status, status):
+            self._changed_at = self.position
+        self.counts[submission.status] -= 1
+        self.counts[status] += 1
+        submission.status = status
+
+    def _frozen(self, position: int, held_out: set[str]) -> Version:
+        # An example that was withdrawn while it was being frozen is in the dataset, but is not credited.
+        examples = [one for one in self.approved(position) if one.trains]
+        for one in examples:
+            if not one.split:
+                one.split = "validation" if one.id in held_out else "train"
+                self.held_out += [one] * (one.id in held_out)
+        self.versions.append(
+            Version(
+                number=len(self.versions) + 1,
+                position=position,
+                authors=Counter(one.author for one in examples),
+                reviewers=Counter(reviewer for one in examples for reviewer in one.reviews),
+            )
+        )
+        return self.versions[-1]
+
+
+def _reviewable(submission: Submission, person: str) -> bool:
+    return submission.status == PENDING and submission.author != person and person not in submission.reviews

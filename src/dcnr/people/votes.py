@@ -1,0 +1,241 @@
+"""Blind votes between a candidate and the current release: who may vote, which ballots count, and when a vote is decided."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from dcnr.errors import Refused, UnknownName, UsageError
+from dcnr.model.graph import json_bytes
+from dcnr.people import sequential
+from dcnr.people.log import Entry, LogState
+from dcnr.session.release import Release
+
+QUOTA, QUOTA_MOST = 20, 100
+"""Default and largest number of ballots per person."""
+OPEN, WON, LOST, CLOSED = "open", "won", "lost", "closed"
+SIDES, TIE = ("a", "b"), "tie"
+
+
+def weights_sha256(release: Release) -> str:
+    """The hash by which a candidate is recognized under another name."""
+    return hashlib.sha256(json_bytes({vnode: one.sha256 for vnode, one in release.weights.items()})).hexdigest()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ballot:
+    id: str
+    """The receipt, which the voter gets before choosing."""
+    person: str
+    question: str
+    """Hash of the question."""
+    pick: str
+    """The answer that the voter has preferred: ``a``, ``b`` or ``tie``."""
+    candidate: str
+    """The side on which the candidate's answer was."""
+
+    @property
+    def prefers(self) -> str:
+        return TIE if self.pick == TIE else "candidate" if self.pick == self.candidate else "current"
+
+
+@dataclass(slots=True, kw_only=True)
+class Vote:
+    """One vote. Its rules are fixed when it is opened."""
+
+    number: int
+    candidate: str
+    """Id of the release that is to replace ``current``."""
+    weights: str
+    """The :func:`weights_sha256` of the candidate."""
+    current: str
+    electorate: frozenset[str]
+    quota: int
+    alpha: float
+    opened_unix_s: float
+    outcome: str = OPEN
+    ballots: dict[str, Ballot] = field(default_factory=dict)
+    questions: dict[str, dict[str, Ballot]] = field(default_factory=dict)
+    """Each voter's ballots by question, in the order of the voters' first ballots."""
+    counts: Counter[str] = field(default_factory=Counter)
+    """Number of ballots by :attr:`Ballot.prefers`."""
+
+    @property
+    def quorum(self) -> int:
+        """Number of people who must have cast a ballot: more than half of the electorate."""
+        return len(self.electorate) // 2 + 1
+
+    @property
+    def ballots_left(self) -> int:
+        return self.quota * len(self.electorate) - len(self.ballots)
+
+    def left_for(self, person: str) -> int:
+        return self.quota - len(self.questions.get(person, ())) if person in self.electorate else 0
+
+    def obstacle(self, person: str, question: str = "") -> str:
+        """Why a person cannot cast a ballot on this question; '' = it would count."""
+        if self.outcome != OPEN:
+            return "this vote has ended"
+        if person not in self.electorate:
+            return "only the people who had been added when this vote was opened can take part"
+        if not self.left_for(person):
+            return f"you have cast all of your {self.quota} ballots"
+        return "you have voted on this question: ask another one" * (question in self.questions.get(person, ()))
+
+    def count(self, ballot: Ballot) -> None:
+        """Counts a ballot if it is valid, and ends the vote if that decides it."""
+        if ballot.id in self.ballots or self.obstacle(ballot.person, ballot.question):
+            return
+        self.ballots[ballot.id] = ballot
+        self.questions.setdefault(ballot.person, {})[ballot.question] = ballot
+        self.counts[ballot.prefers] += 1
+        wins, losses = self.counts["candidate"], self.counts["current"]
+        quorate = len(self.questions) >= self.quorum
+        if quorate and sequential.is_better(wins, losses, self.alpha):
+            self.outcome = WON
+        elif (quorate and sequential.is_better(losses, wins, self.alpha)) or not sequential.is_better(
+            wins + self.ballots_left, losses, self.alpha
+        ):
+            self.outcome = LOST
+
+    def summary(self) -> dict[str, Any]:
+        """Returns the tally as JSON. ``needed``: the fewest further ballots with which the candidate can win."""
+        wins, losses = self.counts["candidate"], self.counts["current"]
+        needed = sequential.wins_needed(wins, losses, self.alpha, self.ballots_left)
+        return {
+            "vote": self.number,
+            "outcome": self.outcome,
+            "opened_unix_s": self.opened_unix_s,
+            "electorate": len(self.electorate),
+            "quota": self.quota,
+            "quorum": self.quorum,
+            "voters": len(self.questions),
+            "alpha": self.alpha,
+            "for_candidate": wins,
+            "for_current": losses,
+            "ties": self.counts[TIE],
+            "share": wins / (wins + losses) if wins + losses else None,
+            "interval": list(sequential.interval(wins, losses, self.alpha)),
+            "needed": max(needed, self.quorum - len(self.questions)) * (self.outcome == OPEN),
+            "ballots_left": self.ballots_left,
+        }
+
+    def published(self, person: str = "") -> list[dict[str, Any]]:
+        """Returns all ballots in their order, from which anybody can repeat the count, or one person's. Voters have numbers for names."""
+        voters = {person: number for number, person in enumerate(self.questions, 1)}
+        return [
+            {"receipt": one.id, "voter": voters[one.person], "pick": one.pick, "candidate": one.candidate}
+            for one in (self.questions.get(person, {}) if person else self.ballots).values()
+        ]
+
+
+def describe(summary: dict[str, Any]) -> str:
+    """Puts a :meth:`Vote.summary` in one sentence."""
+    low, high = summary["interval"]
+    share = (
+        "" if summary["share"] is None else f", a share of {summary['share']:.0%} (interval {low:.0%} to {high:.0%})"
+    )
+    return (
+        f"{summary['outcome']}: {summary['for_candidate']} ballots for the candidate, {summary['for_current']} against and "
+        f"{summary['ties']} tied{share}; {summary['voters']} of {summary['electorate']} people voted"
+    )
+
+
+class Votes(LogState):
+    """All votes, of which at most the newest is open."""
+
+    folder = "votes"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.all: list[Vote] = []
+
+    @property
+    def running(self) -> Vote | None:
+        return self.all[-1] if self.all and self.all[-1].outcome == OPEN else None
+
+    def find(self, number: int) -> Vote:
+        """Finds a vote by its number; 0 = the newest. Raises :class:`UnknownName`."""
+        if not self.all or not 0 <= number <= len(self.all):
+            raise UnknownName(f"there is no vote {number or 'yet'}: `dcnr vote open CANDIDATE` opens one")
+        return self.all[number - 1]
+
+    def about(self, candidate: str) -> Vote | None:
+        """The vote on the release with this id."""
+        return next((vote for vote in self.all if vote.candidate == candidate), None)
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def check_opening(self, electorate: Sequence[str], quota: int) -> None:
+        """Raises :class:`Refused` or :class:`UsageError` unless a vote with these rules can be opened, whatever its candidate."""
+        if (running := self.running) is not None:
+            raise Refused(f"vote {running.number} is still open: wait for its result, or end it with `dcnr vote close`")
+        if not electorate:
+            raise Refused("nobody could vote: add people with `dcnr people add NAME`")
+        least = -(-sequential.wins_needed(0, 0, sequential.ALPHA, QUOTA_MOST) // len(electorate))
+        if not least <= quota <= QUOTA_MOST:
+            raise UsageError(
+                f"ballots must be from {least}, with which an electorate of {len(electorate)} can decide, to {QUOTA_MOST}; found {quota}",
+                argument="ballots",
+            )
+
+    def open(
+        self, candidate: Release, current: Release, electorate: Sequence[str], quota: int, unix_s: float
+    ) -> Entry | None:
+        if self.running is not None and (self.running.candidate, self.running.quota) == (candidate.id, quota):
+            return None
+        self.check_opening(electorate, quota)
+        if (weights := weights_sha256(candidate)) == weights_sha256(current):
+            raise Refused(f"{candidate.name!r} has the weights of the current release")
+        if (earlier := next((vote for vote in self.all if vote.weights == weights), None)) is not None:
+            raise Refused(
+                f"a candidate gets one vote, and the weights of {candidate.name!r} had vote {earlier.number} ({earlier.outcome})"
+            )
+        return {
+            "do": "open",
+            "candidate": candidate.id,
+            "weights": weights,
+            "current": current.id,
+            "electorate": sorted(electorate),
+            "quota": quota,
+            "alpha": sequential.ALPHA,
+            "unix_s": unix_s,
+        }
+
+    def cast(self, number: int, ballot: Ballot) -> Entry | None:
+        vote = self.find(number)
+        if vote.ballots.get(ballot.id) == ballot:
+            return None
+        if ballot.id in vote.ballots:
+            raise Refused("this ballot has been counted with another pick, which cannot be changed")
+        if ballot.pick not in (*SIDES, TIE) or ballot.candidate not in SIDES:
+            raise UsageError(f"expected a ballot that picks a, b or tie, found {ballot.pick[:20]!r}")
+        if obstacle := vote.obstacle(ballot.person, ballot.question):
+            raise Refused(obstacle)
+        fields = {name: getattr(ballot, name) for name in ("id", "person", "question", "pick", "candidate")}
+        return {"do": "ballot", "vote": vote.number, "ballot": fields}
+
+    def close(self) -> Entry | None:
+        return None if self.running is None else {"do": "close", "vote": self.running.number}
+
+    def _apply(self, entry: Entry) -> None:
+        match entry["do"]:
+            case "open" if self.running is None:
+                vote = Vote(
+                    number=len(self.all) + 1,
+                    candidate=entry["candidate"],
+                    weights=entry["weights"],
+                    current=entry["current"],
+                    electorate=frozenset(entry["electorate"]),
+                    quota=int(entry["quota"]),
+                    alpha=float(entry["alpha"]),
+                    opened_unix_s=float(entry["unix_s"]),
+                )
+                self.all.append(vote)
+            case "ballot":
+                self.all[entry["vote"] - 1].count(Ballot(**entry["ballot"]))
+            case "close" if self.running is not None and self.running.number == entry["vote"]:
+                self.running.outcome = CLOSED
