@@ -250,6 +250,22 @@ class Limits:
     """Most top log probabilities per token that a request to a gateway may ask for: as many as OpenAI allows."""
     http_silence_s: float = 5.0
     """Time without a token after which a gateway sends an SSE comment: clients and proxies close silent connections within a minute."""
+    person_requests_per_minute: int = 120
+    """Rate limit of one person at a gateway: a fast reviewer needs 60. As many requests may come at once."""
+    person_requests_open: int = 8
+    """Most open requests of one person at a gateway, so that nobody takes all of ``http_requests``."""
+    person_examples_per_day: int = 2000
+    """Rate limit of one person's submissions at an orchestrator: at most 64 MiB a day."""
+    person_weight_most: float = 4.0
+    """Share of the queue for the person with the most validated work, relative to that of a person without any."""
+    people_refresh_s: float = 2.0
+    """Age at which a gateway fetches the hashes of personal keys again, and so learns of a removal."""
+    people_stale_s: float = 8.0
+    """Age beyond which a gateway that reaches no orchestrator accepts no personal key, because its person may have been removed."""
+    text_sweep_s: float = 3600.0
+    """Pause between two searches for submitted texts that a crash has left behind. Each lists all texts."""
+    ballot_tokens: int = 384
+    """Longest answer in a ballot: about a phone's screen."""
     dashboard_viewers: int = 64
     """Most open dashboards of a gateway, with an API key and without one each. So they leave most of ``http_requests`` to inference."""
     dashboard_interval_s: float = 1.0

@@ -123,6 +123,15 @@ def test_a_conversation_goes_on_from_its_cache():
     assert model.computed - before == 4
 
 
+def test_only_requests_with_the_same_salt_share_a_prefix():
+    model, cached = Model(blocks=60), []
+    for salt in ("a", "b", "", "a"):
+        seq = model.scheduler.add([1] * 30, 32, cache_salt=salt)
+        model.finish()
+        cached.append(seq.num_cached_tokens)
+    assert cached == [0, 0, 0, 29]
+
+
 def test_the_cache_that_was_used_longest_ago_is_given_up_first():
     model = Model(slots=3)
 

@@ -55,7 +55,7 @@ class Engine:
         logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
         if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
-        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from)
+        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=ask.cache_salt)
         self.requests[seq] = _Request(id=id, ask=ask, resample=resample)
         return True
 

@@ -30,6 +30,8 @@ class Sequence:
     stop_token_ids: frozenset[int]
     logits_from: int | None
     """First position of the prompt whose token needs logits too (prompt logprobs, audits). Such a sequence uses no cached prefix."""
+    cache_salt: str = ""
+    """The sequence only uses cached prefixes of sequences with the same salt."""
     num_cached_tokens: int = 0
     """Number of prompt tokens that were found in the prefix cache."""
     last_prefill_step: int = 0
@@ -75,6 +77,7 @@ class _Slot:
     seq: Sequence | None = None
     token_ids: list[int] = field(default_factory=list)
     """Tokens of ``seq``, or of the slot's previous sequence."""
+    cache_salt: str = ""
     num_computed_tokens: int = 0
     num_cache_tokens: int = 0
     """Length of the slot in the KV cache. It exceeds ``num_computed_tokens`` from a takeover until the first write."""
@@ -110,10 +113,22 @@ class Scheduler:
         """Length of the longest sequence for which there is KV memory."""
 
     def add(
-        self, prompt: Iterable[int], max_len: int, stop: Collection[int] = (), *, logits_from: int | None = None
+        self,
+        prompt: Iterable[int],
+        max_len: int,
+        stop: Collection[int] = (),
+        *,
+        logits_from: int | None = None,
+        cache_salt: str = "",
     ) -> Sequence:
         """Queues a sequence. ``max_len`` is at most :attr:`max_model_len`, and must leave something to compute."""
-        seq = Sequence(token_ids=[*prompt], max_len=max_len, stop_token_ids=frozenset(stop), logits_from=logits_from)
+        seq = Sequence(
+            token_ids=[*prompt],
+            max_len=max_len,
+            stop_token_ids=frozenset(stop),
+            logits_from=logits_from,
+            cache_salt=cache_salt,
+        )
         assert 0 < len(seq.token_ids) <= max_len <= self.max_model_len
         assert len(seq.token_ids) < max_len or (logits_from is not None and max_len > 1)
         self.waiting.append(seq)
@@ -233,7 +248,7 @@ class Scheduler:
             slot, prefix = self._allocate(output, self.waiting.popleft(), num_blocks)
             if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
                 seq.num_cached_tokens = prefix
-            self.running[seq], slot.seq, slot.token_ids = slot, seq, seq.token_ids
+            self.running[seq], slot.seq, slot.token_ids, slot.cache_salt = slot, seq, seq.token_ids, seq.cache_salt
             # A slot that is taken over keeps all its blocks until it is written.
             slot.num_computed_tokens, slot.num_blocks = prefix, max(num_blocks, slot.num_blocks)
 
@@ -291,7 +306,7 @@ class Scheduler:
     @staticmethod
     def _cached_prefix(slot: _Slot, seq: Sequence) -> int:
         """Length of the sequence's prefix that the slot has cached. The prompt's last token is always computed."""
-        if seq.logits_from is not None:
+        if seq.logits_from is not None or seq.cache_salt != slot.cache_salt:
             return 0
         low, high = 0, min(slot.num_computed_tokens, seq.num_needed_tokens - 1)
         while low < high:

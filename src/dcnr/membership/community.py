@@ -55,8 +55,22 @@ MEMBER_CALLS = frozenset(
     | {"GetDataset", "ListDatasets", "GetEvidence", "Generate", "Forward", "ListReleases"}
     | {"FollowReplicas", "Answer", "ReportAnswer"}
     | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
+    | {"ListPersonalKeys", "GetTally", "GetProvenance"}
+    # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
+    | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
 )
-_GOVERNORS = frozenset({"CreateInvite", "RevokeInvite", "ListInvites", "BlockPeer", "PublishCharter"})
+_GOVERNORS = frozenset(
+    {
+        "CreateInvite",
+        "RevokeInvite",
+        "ListInvites",
+        "BlockPeer",
+        "PublishCharter",
+        "PublishVoteCharter",
+        "ChangePerson",
+        "ListPeople",
+    }
+)
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
 
 

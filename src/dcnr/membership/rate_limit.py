@@ -35,7 +35,7 @@ class TokenBuckets:
         self._most = most
         self._known: OrderedDict[str, TokenBucket] = OrderedDict()
 
-    def take(self, who: str, now: float) -> bool:
+    def take(self, who: str, now: float, cost: float = 1.0) -> bool:
         bucket = self._known.get(who)
         if bucket is None:
             bucket = self._known[who] = TokenBucket(self._per_s, self._burst, now)
@@ -43,4 +43,4 @@ class TokenBuckets:
                 self._known.popitem(last=False)
         else:
             self._known.move_to_end(who)
-        return bucket.take(now)
+        return bucket.take(now, cost)

@@ -103,6 +103,8 @@ class Roster(dict[PeerId, Node]):
         super().__init__()
         self.computed: dict[PeerId, float] = {}
         """FLOP that each PNode has computed in completed steps, for display. It outlasts restarts of the PNode."""
+        self.computed_for: dict[SessionId, set[PeerId]] = {}
+        """The PNodes that have computed in completed steps of each session, for the provenance of its releases."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
@@ -273,9 +275,10 @@ class Roster(dict[PeerId, Node]):
         )
         return size_bytes / bytes_per_s if bytes_per_s > 0 else 0.0
 
-    def count(self, peer: PeerId, flops: float) -> None:
-        """Add the FLOP that a PNode has computed for a completed step to its total."""
+    def count(self, peer: PeerId, session: SessionId, flops: float) -> None:
+        """Add the FLOP that a PNode has computed for a completed step of a session to its total."""
         if peer in self:
+            self.computed_for.setdefault(session, set()).add(peer)
             self.computed[peer] = self.computed.get(peer, 0.0) + flops
 
     # --- memory ---------------------------------------------------------------------------------------------

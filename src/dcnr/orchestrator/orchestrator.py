@@ -162,6 +162,7 @@ class OrchestratorMachine:
         self._effects.on_event = self._followers.tell
         self._clients = Clients(
             effects=self._effects,
+            admissions=self._admissions,
             ledger=self._ledger,
             sessions=self._sessions,
             leases=self._leases,
@@ -356,7 +357,7 @@ class OrchestratorMachine:
                 return self._status(peer)
             case m.Join() | m.CreateInvite() | m.RevokeInvite() | m.BlockPeer() | m.PublishCharter() | m.ListCredit():
                 return await self._govern(message)
-            case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer():
+            case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer() | m.PublishVoteCharter():
                 return await self._govern(message)
             case _:
                 return await self._clients.answer(request, message)
@@ -387,8 +388,8 @@ class OrchestratorMachine:
                 return await admissions.list_invites(message.invite)
             case m.BlockPeer():
                 return await admissions.block(message)
-            case m.PublishCharter():
-                return await admissions.publish(message)
+            case m.PublishCharter() | m.PublishVoteCharter():
+                return await admissions.publish(message, self._leases.without_votes)
             case m.Certify():
                 return await operators.certify(message)
             case m.ListCertificates():

@@ -26,16 +26,17 @@ class SharedLog:
             data = await self._effects.read(self._key(number))
             if data is None:
                 return
-            self._apply(number, data)
+            self.apply(number, data)
 
     async def append(self, data: bytes) -> bool:
         """Creates the next object; ``False`` = another orchestrator won the race, and its object was applied instead."""
         number = self.known + 1
         existing = await self._effects.write(self._key(number), data)
-        self._apply(number, data if existing is None else existing)
+        self.apply(number, data if existing is None else existing)
         return existing in (None, data)
 
-    def _apply(self, number: int, data: bytes) -> None:
+    def apply(self, number: int, data: bytes) -> None:
+        """Passes an object to ``take`` unless it is known. All objects before it must be."""
         if number > self.known:  # Otherwise it was read and written at the same time.
             self.known = number
             self._take(data)

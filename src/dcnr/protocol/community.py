@@ -142,6 +142,13 @@ class PublishCharter(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PublishVoteCharter(Message):
+    """:class:`PublishCharter` for a charter that demands a vote. An older orchestrator, which would ignore that, refuses this call."""
+
+    charters: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CharterPublished(Message):
     version: int
     """Version of the charter that is now in force."""

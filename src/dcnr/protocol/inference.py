@@ -74,6 +74,8 @@ class Ask(Message):
     """Whether the log probabilities of the prompt's tokens are returned too."""
     min_tokens: int = 0
     """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
+    cache_salt: str = ""
+    """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,6 +21,7 @@ from dcnr.protocol.hosting import *
 from dcnr.protocol.inference import *
 from dcnr.protocol.models import *
 from dcnr.protocol.passing import *
+from dcnr.protocol.people import *
 from dcnr.protocol.pipeline import *
 from dcnr.protocol.references import *
 from dcnr.protocol.registration import *

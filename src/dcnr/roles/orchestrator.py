@@ -268,7 +268,7 @@ async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
     try:
         yield
         if not task.done() and not mirror.state().problem:
-            await asyncio.gather(mirror.caught_up("community"), mirror.caught_up("work"))
+            await asyncio.gather(*map(mirror.caught_up, ("community", "work", "people")))
     finally:
         task.cancel()
 

@@ -7,6 +7,7 @@ there are, because they read the same numbered entries (:class:`Releases`).
 
     releases/descriptions/<id>.json          a release; its id is the sha256 of these bytes
     releases/weights/<sha256>.safetensors    the weights of a VNode, shared by all releases and sessions that have them
+    releases/training/<id>.json              the machines, audits and validation losses of the session behind a release
     releases/log/<20 digits>                 what was added, promoted, rolled back and deleted
 """
 
@@ -69,6 +70,10 @@ def shared_key(key: str) -> str:
 
 def description_key(release: str) -> str:
     return f"{DESCRIPTIONS}{release}.json"
+
+
+def training_key(release: str) -> str:
+    return f"releases/training/{release}.json"
 
 
 def entry_key(number: int) -> str:
@@ -320,6 +325,8 @@ class Releases:
         self.promoted: dict[str, list[str]] = {}
         """The promoted releases of each model, the current one last. The model that was promoted last, or rolled back, is the last."""
         self.deleted: set[str] = set()
+        self.once_current: set[str] = set()
+        """Ids of the releases that have been promoted at any time."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -351,6 +358,7 @@ class Releases:
                 case "promote" if release in self.known:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]
+                    self.once_current.add(release)
                 case "rollback" if self.promoted.get(model, [""])[-1] == release:
                     if rest := self.promoted.pop(model)[:-1]:
                         self.promoted[model] = rest

@@ -46,6 +46,8 @@ NAME_BYTES = 250
 """Longest name of a new community in UTF-8 bytes: announcements on the local network have no room for more (RFC 6763)."""
 NUMBER_MOST = 2**53
 """Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
+APPROVALS = 1
+"""Default number of approvals that a submitted example needs."""
 LIMITS = {
     "parameters": "the parameters of a model",
     "releases": "releases",
@@ -93,6 +95,10 @@ class Charter:
     """Id of the preceding charter version, or ids of the competing versions of a fork that this one ends. Empty for the first."""
     test: bool = False
     """Whether this is a test network, where PNodes may give wrong results on purpose."""
+    approvals: int = APPROVALS
+    """Number of other people who must approve a submitted example."""
+    vote: bool = False
+    """Whether a release must win a vote to become the current one."""
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
@@ -113,8 +119,10 @@ class Charter:
                 "expires": self.expires,
                 "previous": list(self.previous),
             }
-            # Only where it is true, so that all other charters have the same bytes and ids as before there was this field.
+            # Defaults are left out, so that all other charters have the same bytes and ids as before there were these fields.
             | ({"test": True} if self.test else {})
+            | ({"approvals": self.approvals} if self.approvals != APPROVALS else {})
+            | ({"vote": True} if self.vote else {})
         )
 
 
@@ -145,6 +153,8 @@ def read_charter(payload: bytes) -> Charter:
             expires=None if _field(value, "expires") is None else _number(value, "expires", 0),
             previous=_ids(value, "previous"),
             test=_test(value),
+            approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
+            vote="vote" in value and _flag(value, "vote"),
         )
         if not charter.threshold <= len(charter.keys) <= KEYS_MOST:
             raise ValueError(
@@ -307,6 +317,10 @@ class Charters:
         if envelopes and id_of(self._open(envelopes[-1])[0]) != trial.newest.id:
             raise Refused(f"the community has {trial.newest} already: propose the change again, based on that")
         return self._added(trial)
+
+    def after(self, envelopes: Sequence[bytes]) -> Charter:
+        """Returns the charter that would apply after :meth:`offer`. Adopts nothing; raises the same errors."""
+        return self._trial(envelopes).current
 
     def unknown(self, envelopes: Sequence[bytes]) -> tuple[bytes, ...]:
         """Returns the signed charter versions that :meth:`offer` would add to the chain. Adopts nothing; raises the same errors."""

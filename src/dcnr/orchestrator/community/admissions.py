@@ -25,6 +25,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
+from dcnr.flow import Flow
 from dcnr.ids import PeerId
 from dcnr.machine import Close, Exit, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
@@ -165,9 +166,23 @@ class Admissions:
             reason = f"charter {charters.current.version} of the community does not name this orchestrator any more"
             self._effects.out.append(Exit(code=1, reason=reason))
 
-    async def publish(self, message: m.PublishCharter) -> m.CharterPublished:
-        """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store."""
+    async def fresh_charter(self) -> None:
+        """Reads the charters that other orchestrators have stored since the last regular read."""
+        await self._charters.read()
+
+    async def publish(
+        self,
+        message: m.PublishCharter | m.PublishVoteCharter,
+        without_votes: Callable[[], Flow[list[str]]] | None = None,
+    ) -> m.CharterPublished:
+        """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store. ``without_votes``
+        finds the orchestrators that would ignore a demand for a vote."""
         charters = self._community.charters
+        demands = not charters.current.vote and charters.after(message.charters).vote
+        if demands and without_votes is not None and (older := await without_votes()):
+            raise Refused(
+                f"the charter demands a vote, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
+            )
         await self._store(lambda: charters.following(message.charters))
         return m.CharterPublished(version=charters.current.version)
 

@@ -22,6 +22,8 @@ from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
 PREFIX = "orchestrators/"
 ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
+_ENFORCES_VOTES = "enforces_votes"
+"""Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
 
 
 def lease_key(peer: PeerId) -> str:
@@ -96,6 +98,18 @@ class Leases:
         lease = self._observed.setdefault(peer, _ObservedLease())
         return lease.unchanged_s >= self._lease_s(peer) + patience_s
 
+    async def without_votes(self) -> list[str]:
+        """Addresses of the living orchestrators that are too old to enforce a charter's demand for a vote."""
+        older = []
+        for key in await self._effects.listed(PREFIX):
+            peer = PeerId(key.split("/")[1])
+            if key == lease_key(peer) and peer != self._me and not self.expired(peer, 0.0):
+                data = await self._effects.read(key)
+                stamp, addresses, *_ = _parse(data)
+                if stamp and not json.loads(data or b"").get(_ENFORCES_VOTES):
+                    older.append(", ".join(addresses) or peer)
+        return older
+
     def blind(self, peer: PeerId) -> bool:
         """Whether another living orchestrator has had no PNode for a whole lease duration."""
         return peer != self._me and self._observed.get(peer, _ObservedLease()).blind_s >= self._lease_s(peer)
@@ -129,6 +143,7 @@ class Leases:
             "addresses": list(self._addresses),
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
+            _ENFORCES_VOTES: True,
         }
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))

@@ -134,7 +134,7 @@ class PipelineParallel(Strategy):
                 flops = TRAINING_FLOPS * session.recipe.batch_size * session.network.vnodes[vnode].flops_per_row
                 self._flops[1].update({each.peer: flops for each in (spot, state.twins.get(spot.peer, spot))})
         for peer, flops in self._flops[1].items():
-            session.effects.nodes.count(peer, flops)
+            session.effects.nodes.count(peer, session.id, flops)
 
     # --- PNodes ---------------------------------------------------------------------------------------------
 

@@ -33,6 +33,7 @@ from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
+from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
@@ -41,6 +42,8 @@ from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.requests import People
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.releases import StoredReleases
@@ -59,12 +62,13 @@ T = TypeVar("T")
 
 
 class Clients:
-    """Dispatches client requests to sessions, releases and inference."""
+    """Dispatches client requests to sessions, releases, inference and people."""
 
     def __init__(
         self,
         *,
         effects: Effects,
+        admissions: Admissions | None,
         ledger: StoredLedger | None,
         sessions: Sessions,
         leases: Leases,
@@ -79,7 +83,9 @@ class Clients:
         self._serving = serving
         self._models = models
         self._followers = followers
-        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.is_served)
+        rule = PromotionRule(effects, admissions)
+        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.is_served, rule, ledger)
+        self._people = People(effects, admissions, ledger, self.releases, rule)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self._stand_ins: dict[tuple[NetworkId, str], Owner] = {}
@@ -150,9 +156,10 @@ class Clients:
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
         """Answers a client request; ``None`` = the response is sent separately. Raises :class:`DCNRError` to refuse the request."""
-        if not isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork):
+        of_people = type(message).__module__ == m.Document.__module__
+        if not (of_people or isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork)):
             return await self._answer(request, message)
-        # These queries change nothing, so they can be refused while they wait for a stalled store. A timeout would not name the cause.
+        # These requests change nothing or may be repeated, so they can be refused while they wait for a stalled store. A timeout would not name the cause.
         effects, pending = self._effects, True
 
         def late() -> None:
@@ -212,7 +219,10 @@ class Clients:
                 await owner.history.count_targets()
                 self._serving.validate(request, owner, k)
             case m.PromoteSession(session=name, step=step, release=release) if name:
-                return await self._as_owner(name, partial(self.releases.promote, request, step, release))
+                return await self._as_owner(name, partial(self.releases.release, request, step, release, promote=True))
+            case m.FreezeCandidate(session=name, step=step, release=release, quota=quota):
+                await self._people.voting.check_opening(quota)
+                return await self._as_owner(name, partial(self.releases.release, request, step, release, promote=False))
             case m.ListReleases() | m.PrepareRelease() | m.CreateRelease() | m.PromoteSession():
                 return await self.releases.answer(request, message)
             case m.RollBackModel() | m.DeleteRelease():
@@ -226,7 +236,7 @@ class Clients:
                 await sessions.all_fresh()
                 self._serving.forward(request, message, await self._weights_of(target, self._served))
             case _:
-                raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
+                return await self._people.answer(message)
         return None
 
     async def _read_missing_releases(self) -> None:

@@ -19,10 +19,13 @@ from dcnr.machine import Instant, StoreDelete
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import of_weights, rewritten
+from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.training_record import training_record
 from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id, imported_model_names
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.shared_log import SharedLog
@@ -47,6 +50,7 @@ from dcnr.session.release import (
     release_in,
     tokenizer_of,
     trained_origin,
+    training_key,
     weights_key,
 )
 
@@ -64,11 +68,19 @@ class StoredReleases:
     """The releases of the store, as read from their shared log, and the handlers of requests about them."""
 
     def __init__(
-        self, effects: Effects, sessions: Sessions, evaluate: EvaluateByOperator, is_served: Callable[[str], bool]
+        self,
+        effects: Effects,
+        sessions: Sessions,
+        evaluate: EvaluateByOperator,
+        is_served: Callable[[str], bool],
+        rule: PromotionRule,
+        ledger: StoredLedger | None,
     ) -> None:
         """``is_served`` tells whether the release with an id is being served for inference."""
         self._evaluate = evaluate
         self._is_served = is_served
+        self._rule = rule
+        self._ledger = ledger
         self._effects = effects
         self._sessions = sessions
         self._state = Releases()
@@ -120,6 +132,17 @@ class StoredReleases:
             return self.find(name)
         except UnknownName:
             return None
+
+    def was_current(self, id: str) -> bool:
+        return id in self._state.once_current
+
+    def entries(self) -> list[dict[str, Any]]:
+        """The releases for the pages of their provenance, oldest first. ``promoted``: it is or was the current one."""
+        return [
+            {"id": id, "name": release.name, "added_unix_s": self._state.known[id]}
+            | {"promoted": self.was_current(id), "current": id == self._state.current}
+            for id, release in self._all.items()
+        ]
 
     def weights(self) -> dict[Sha256, int]:
         """Sizes of the weight objects of all releases, by hash."""
@@ -322,18 +345,22 @@ class StoredReleases:
 
     # --- promoting ------------------------------------------------------------------------------------------
 
-    async def promote(self, request: int, step: int, name: str, owner: Owner) -> m.ReleaseProgress:
-        """Make a release of a session's checkpoint, and the current one of its model."""
+    async def release(self, request: int, step: int, name: str, owner: Owner, *, promote: bool) -> m.ReleaseProgress:
+        """Make a release of a session's checkpoint and, with ``promote``, the current one of its model."""
         await self.fresh()
         existing = next((release for release in self._all.values() if release.name == name), None)
         if existing is None or (existing.origin.get("session"), existing.origin.get("step")) != (owner.id, step):
+            if promote:  # Before the weights are copied.
+                await self._rule.fresh()
+                self._rule.check("", name, self._state)
             self.check_name(name)
             await self._check_new(name, owner.written.id, owner.record.dataset)
             existing = await self._copy_checkpoint(request, owner, step, name)
-        return await self._promote(existing)
+        return await self._promote(existing) if promote else self._final_progress(existing)
 
     def _check_promotable(self, release: Release) -> None:
         """Raises :class:`Refused` if the charter does not allow the release to become a current one."""
+        self._rule.check(release.id, release.name, self._state)
         loss = release.origin.get(VALIDATION)
         if isinstance(loss, int):
             check_limit(self._effects, "validation", loss)
@@ -345,9 +372,11 @@ class StoredReleases:
             )
 
     async def _promote(self, release: Release) -> m.ReleaseProgress:
+        await self._rule.fresh()
         self._check_promotable(release)
         model = release.network_name
         while self._state.current != release.id:
+            self._check_promotable(release)  # After a lost race, another release may be the current one.
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
             await self._append("promote", release=release.id, model=model)
@@ -366,6 +395,8 @@ class StoredReleases:
             validated = {VALIDATION: await self._check_loss(owner, commit)} if self._limits_loss else {}
             weights = await self._weights(request, owner, commit)
             release = await self._of_session(owner, step, name, weights, validated)
+            record = await training_record(self._effects, self._ledger, owner, step)
+            await self._effects.write(training_key(release.id), json_bytes(record))
             if await self._add(release):
                 await self._weights(request, owner, commit)
         finally:
@@ -474,6 +505,7 @@ class StoredReleases:
 
     async def _roll_back(self, model: str, id: str, *, force: bool) -> m.ReleaseList:
         """Rolls ``model`` back from release ``id``, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
+        await self._rule.fresh()
         promoted = self._state.promoted
         while promoted.get(model, [""])[-1] == id:
             if promoted[model] == [id] and not await self._promote_base(model, id, force=force):

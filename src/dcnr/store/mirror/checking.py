@@ -70,6 +70,7 @@ class _Walk:
         if self._other is not None and not is_mirror:
             deleted = layout.deleted_datasets(keys)
             keys |= {key for key in await listed(self._other) - deleted if not key.startswith(layout.TRIMMED)}
+        keys -= layout.withdrawn_texts(keys)
         releases = release.Releases()
         for key in layout.roots(keys):
             earlier = key

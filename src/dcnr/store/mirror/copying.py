@@ -99,7 +99,9 @@ class Copier:
         self._listed, self._problems = keys, []
         if self._mirrored is None:
             self._mirrored = await self._list(self._mirror)
-        for key in layout.roots(keys - self.mirrored):
+        withdrawn = layout.withdrawn_texts(keys)
+        await self._delete(withdrawn & self.mirrored)
+        for key in layout.roots(keys - self.mirrored - withdrawn):
             await self._try(key)
         await self._known_releases()
         copies = layout.sessions_in(self.mirrored)
@@ -142,6 +144,8 @@ class Copier:
                 await still_a_mirror(self._mirror)
             self.copied_bytes += await objects.copy(self._store, key, self._mirror)
             self.mirrored.add(key)
+            # Another orchestrator may have copied the text since this one has listed the mirror.
+            await self._delete(layout.withdrawn_texts([key]))
         except NotFound:
             if not (shared := release.shared_key(key)) or not await objects.exists(self._store, shared):
                 raise Damaged(f"{key} is missing in the store") from None

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from dcnr.errors import DCNRError, ProtocolError
 from dcnr.ids import SHARED, SessionId, Sha256, is_temporary
+from dcnr.people import log as people
 from dcnr.session import dataset, release
 from dcnr.session.log import definition_key, manifest_key
 from dcnr.session.record import Record
@@ -21,10 +22,10 @@ EVIDENCE = "community/evidence/"
 SERIES = ("community/ledger/", "community/draws/")
 TRIMMED = (*SERIES, EVIDENCE)
 """Key prefixes under which orchestrators delete the oldest objects."""
-LASTING = (*COMMUNITY, *WORK)
+LASTING = (*COMMUNITY, *WORK, people.PREFIX)
 
 _HASHED = re.compile(
-    r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|releases/(?:weights|descriptions))/([0-9a-f]{64})\.\w+"
+    r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/texts|releases/(?:weights|descriptions))/([0-9a-f]{64})\.\w+"
     r"|datasets/([0-9a-f]{64})/manifest\.json|networks/([0-9a-f]{64})/definition\.json"
     r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+"
 )
@@ -60,6 +61,11 @@ def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
 def deleted_datasets(keys: Iterable[str]) -> set[str]:
     """Returns the manifest keys of the datasets that were deleted on purpose."""
     return {dataset.manifest_key(key.removeprefix(dataset.DELETED)) for key in keys if key.startswith(dataset.DELETED)}
+
+
+def withdrawn_texts(keys: Iterable[str]) -> set[str]:
+    """Returns the keys of the submitted texts that have a tombstone among ``keys``."""
+    return {people.text_key(key.removeprefix(people.TOMBSTONES)) for key in keys if key.startswith(people.TOMBSTONES)}
 
 
 def before(key: str) -> str:

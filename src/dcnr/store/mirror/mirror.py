@@ -11,6 +11,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, StoreUnavailable
 from dcnr.ids import SessionId
 from dcnr.machine import CommitCopied, Event, StoreContinued
+from dcnr.people import log as people
 from dcnr.protocol.messages import MirrorState
 from dcnr.runtime.ports import Store
 from dcnr.store.mirror import layout, markers
@@ -63,8 +64,12 @@ class Mirror:
         self._post = post
         self._unix_s = unix_s
         self._tell = tell
-        self._community = _Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,))
         self._work = _Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
+        self._lanes = {
+            "community": _Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,)),
+            "work": self._work,
+            "people": _Lane(prefixes=(people.PREFIX,)),
+        }
         self._changed = asyncio.Event()
         self._create = False
         self._stopped: set[_Lane] = set()
@@ -112,7 +117,7 @@ class Mirror:
 
     async def run(self) -> None:
         """Replicate until this is canceled, or the mirror was promoted to a store."""
-        lanes = [asyncio.create_task(self._copy(lane)) for lane in (self._community, self._work)]
+        lanes = [asyncio.create_task(self._copy(lane)) for lane in self._lanes.values()]
         try:
             await asyncio.gather(*lanes)
         except markers.ContinuedElsewhere:
@@ -183,7 +188,7 @@ class Mirror:
             await mirror.put_hint(markers.COPIED, str(int(self._unix_s() - state.behind_s)).encode())
 
     def state(self, lanes: tuple[_Lane, ...] = ()) -> MirrorState:
-        lanes = lanes or (self._community, self._work)
+        lanes = lanes or tuple(self._lanes.values())
         times = [lane.complete_at for lane in lanes if lane.complete_at is not None]
         return MirrorState(
             url=self.url,
@@ -193,8 +198,8 @@ class Mirror:
         )
 
     async def caught_up(self, part: str) -> MirrorState:
-        """Wait briefly until the mirror has the store's current ``community`` or ``work`` objects. Returns its status (then 0 s lag)."""
-        lane, asked_at = self._community if part == "community" else self._work, asyncio.get_running_loop().time()
+        """Wait briefly until the mirror has the store's ``community``, ``people`` or ``work`` objects. Returns its status (then 0 s lag)."""
+        lane, asked_at = self._lanes.get(part, self._work), asyncio.get_running_loop().time()
         lane.asked.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.mirror_wait_s):

@@ -107,7 +107,7 @@ class ContributorTrust:
         """Credit the contributors of a finished step. ``passed``: the auditors of those whose sums were all audited."""
         effects = self._session.effects
         for peer, count in microbatches.items():
-            effects.nodes.count(peer, count * self._flops)
+            effects.nodes.count(peer, self._session.id, count * self._flops)
         if effects.community is None:
             return
         for peer, count in microbatches.items():

@@ -287,6 +287,12 @@ class PublishCharter(_message.Message):
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
+class PublishVoteCharter(_message.Message):
+    __slots__ = ("charters",)
+    CHARTERS_FIELD_NUMBER: _ClassVar[int]
+    charters: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class CharterPublished(_message.Message):
     __slots__ = ("version",)
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -1768,7 +1774,7 @@ class Sampling(_message.Message):
     def __init__(self, temperature: _Optional[float] = ..., top_k: _Optional[int] = ..., top_p: _Optional[float] = ..., min_p: _Optional[float] = ..., repetition_penalty: _Optional[float] = ..., presence_penalty: _Optional[float] = ..., frequency_penalty: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
 
 class Ask(_message.Message):
-    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens")
+    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
@@ -1779,6 +1785,7 @@ class Ask(_message.Message):
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     PROMPT_LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     MIN_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
@@ -1789,7 +1796,8 @@ class Ask(_message.Message):
     logprobs: int
     prompt_logprobs: bool
     min_tokens: int
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ...) -> None: ...
+    cache_salt: str
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ...) -> None: ...
 
 class TokenLogprobs(_message.Message):
     __slots__ = ("token", "logprob", "top_tokens", "top_logprobs")
@@ -2594,3 +2602,245 @@ class NotPassed(_message.Message):
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
     objects: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, objects: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Document(_message.Message):
+    __slots__ = ("json",)
+    JSON_FIELD_NUMBER: _ClassVar[int]
+    json: bytes
+    def __init__(self, json: _Optional[bytes] = ...) -> None: ...
+
+class ChangePerson(_message.Message):
+    __slots__ = ("action", "name", "key_sha256", "invite")
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
+    INVITE_FIELD_NUMBER: _ClassVar[int]
+    action: str
+    name: str
+    key_sha256: str
+    invite: str
+    def __init__(self, action: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., invite: _Optional[str] = ...) -> None: ...
+
+class ListPeople(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListPersonalKeys(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class AnnounceGateway(_message.Message):
+    __slots__ = ("url", "public")
+    URL_FIELD_NUMBER: _ClassVar[int]
+    PUBLIC_FIELD_NUMBER: _ClassVar[int]
+    url: str
+    public: bool
+    def __init__(self, url: _Optional[str] = ..., public: bool = ...) -> None: ...
+
+class PersonInfo(_message.Message):
+    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops")
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
+    ADDED_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    NAMED_FIELD_NUMBER: _ClassVar[int]
+    MACHINES_FIELD_NUMBER: _ClassVar[int]
+    FLOPS_FIELD_NUMBER: _ClassVar[int]
+    person: str
+    name: str
+    key_sha256: str
+    added_unix_s: float
+    named: bool
+    machines: int
+    flops: float
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ...) -> None: ...
+
+class PersonList(_message.Message):
+    __slots__ = ("people", "url", "voting")
+    PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    VOTING_FIELD_NUMBER: _ClassVar[int]
+    people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
+    url: str
+    voting: bool
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ...) -> None: ...
+
+class GetProfile(_message.Message):
+    __slots__ = ("key",)
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    def __init__(self, key: _Optional[str] = ...) -> None: ...
+
+class SetConsent(_message.Message):
+    __slots__ = ("key", "named")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAMED_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    named: bool
+    def __init__(self, key: _Optional[str] = ..., named: bool = ...) -> None: ...
+
+class SubmitExamples(_message.Message):
+    __slots__ = ("key", "examples")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    examples: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, key: _Optional[str] = ..., examples: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class WithdrawExamples(_message.Message):
+    __slots__ = ("key", "submissions", "everything")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    EVERYTHING_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    submissions: _containers.RepeatedScalarFieldContainer[str]
+    everything: bool
+    def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: bool = ...) -> None: ...
+
+class ListSubmissions(_message.Message):
+    __slots__ = ("key", "before")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    before: int
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
+
+class ReviewSubmission(_message.Message):
+    __slots__ = ("key", "submission", "approve", "after")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    APPROVE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    submission: str
+    approve: bool
+    after: int
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ...) -> None: ...
+
+class ListApproved(_message.Message):
+    __slots__ = ("after", "position")
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    after: int
+    position: int
+    def __init__(self, after: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
+
+class ApprovedExample(_message.Message):
+    __slots__ = ("submission", "number", "split", "text")
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    SPLIT_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    submission: str
+    number: int
+    split: str
+    text: bytes
+    def __init__(self, submission: _Optional[str] = ..., number: _Optional[int] = ..., split: _Optional[str] = ..., text: _Optional[bytes] = ...) -> None: ...
+
+class ApprovedList(_message.Message):
+    __slots__ = ("examples", "position", "version", "pending", "held_out_questions")
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    PENDING_FIELD_NUMBER: _ClassVar[int]
+    HELD_OUT_QUESTIONS_FIELD_NUMBER: _ClassVar[int]
+    examples: _containers.RepeatedCompositeFieldContainer[ApprovedExample]
+    position: int
+    version: int
+    pending: int
+    held_out_questions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, examples: _Optional[_Iterable[_Union[ApprovedExample, _Mapping]]] = ..., position: _Optional[int] = ..., version: _Optional[int] = ..., pending: _Optional[int] = ..., held_out_questions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RecordDataset(_message.Message):
+    __slots__ = ("dataset", "version", "position", "held_out", "questions")
+    DATASET_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    HELD_OUT_FIELD_NUMBER: _ClassVar[int]
+    QUESTIONS_FIELD_NUMBER: _ClassVar[int]
+    dataset: str
+    version: int
+    position: int
+    held_out: _containers.RepeatedScalarFieldContainer[str]
+    questions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, dataset: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., held_out: _Optional[_Iterable[str]] = ..., questions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class FreezeCandidate(_message.Message):
+    __slots__ = ("session", "step", "release", "quota")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    step: int
+    release: str
+    quota: int
+    def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ..., release: _Optional[str] = ..., quota: _Optional[int] = ...) -> None: ...
+
+class OpenVote(_message.Message):
+    __slots__ = ("candidate", "quota")
+    CANDIDATE_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_FIELD_NUMBER: _ClassVar[int]
+    candidate: str
+    quota: int
+    def __init__(self, candidate: _Optional[str] = ..., quota: _Optional[int] = ...) -> None: ...
+
+class CloseVote(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetTally(_message.Message):
+    __slots__ = ("vote", "key", "ballots")
+    VOTE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BALLOTS_FIELD_NUMBER: _ClassVar[int]
+    vote: int
+    key: str
+    ballots: bool
+    def __init__(self, vote: _Optional[int] = ..., key: _Optional[str] = ..., ballots: bool = ...) -> None: ...
+
+class PrepareBallot(_message.Message):
+    __slots__ = ("key", "question")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    QUESTION_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    question: str
+    def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ...) -> None: ...
+
+class BallotPrepared(_message.Message):
+    __slots__ = ("vote", "candidate", "current", "question", "prompt")
+    VOTE_FIELD_NUMBER: _ClassVar[int]
+    CANDIDATE_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    QUESTION_FIELD_NUMBER: _ClassVar[int]
+    PROMPT_FIELD_NUMBER: _ClassVar[int]
+    vote: int
+    candidate: str
+    current: str
+    question: str
+    prompt: bytes
+    def __init__(self, vote: _Optional[int] = ..., candidate: _Optional[str] = ..., current: _Optional[str] = ..., question: _Optional[str] = ..., prompt: _Optional[bytes] = ...) -> None: ...
+
+class CastBallot(_message.Message):
+    __slots__ = ("key", "vote", "receipt", "question", "pick", "candidate")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VOTE_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    QUESTION_FIELD_NUMBER: _ClassVar[int]
+    PICK_FIELD_NUMBER: _ClassVar[int]
+    CANDIDATE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    vote: int
+    receipt: str
+    question: str
+    pick: str
+    candidate: str
+    def __init__(self, key: _Optional[str] = ..., vote: _Optional[int] = ..., receipt: _Optional[str] = ..., question: _Optional[str] = ..., pick: _Optional[str] = ..., candidate: _Optional[str] = ...) -> None: ...
+
+class GetProvenance(_message.Message):
+    __slots__ = ("release", "promoted_only")
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    PROMOTED_ONLY_FIELD_NUMBER: _ClassVar[int]
+    release: str
+    promoted_only: bool
+    def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...

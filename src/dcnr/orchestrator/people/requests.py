@@ -1,0 +1,230 @@
+"""Answers the requests of :mod:`dcnr.protocol.people`: authenticates the person, manages the directory, and assembles provenance."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from dcnr.errors import UnknownName, UsageError
+from dcnr.ids import PeerId, SessionId
+from dcnr.membership.names import invented
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.people.training_record import audits
+from dcnr.orchestrator.people.voting import Voting
+from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.people.directory import OWNER, Directory, Person
+from dcnr.protocol import messages as m
+from dcnr.session.release import Release, training_key
+
+
+class People:
+    """The handlers of all requests about people, submissions, votes and provenance."""
+
+    def __init__(
+        self,
+        effects: Effects,
+        admissions: Admissions | None,
+        ledger: StoredLedger | None,
+        releases: StoredReleases,
+        rule: PromotionRule,
+    ) -> None:
+        self._effects = effects
+        self._admissions = admissions
+        self._ledger = ledger
+        self._releases = releases
+        self._votes = rule.votes
+        self._directory = StoredLog(effects, Directory())
+        self._submissions = StoredSubmissions(effects)
+        self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
+        self._invites: dict[str, str] = {}
+        """Cache of the invite with which each PNode has joined."""
+
+    async def answer(self, message: m.Message) -> m.Message:
+        """Answers a request. Raises :class:`~dcnr.errors.DCNRError` to refuse it."""
+        self._submissions.start_sweeping()
+        reply = await self._answer(message)
+        return reply if isinstance(reply, m.Message) else m.Document(json=json.dumps(reply).encode())
+
+    async def _answer(self, message: m.Message) -> m.Message | dict[str, Any]:
+        match message:
+            case m.ChangePerson():
+                return await self._list([await self._change(message)])
+            case m.ListPeople() | m.ListPersonalKeys():
+                people = list((await self._directory.fresh()).people.values())
+                return await self._list(people, names=isinstance(message, m.ListPeople))
+            case m.AnnounceGateway(url=url, public=public):
+                await self._directory.commit(lambda directory: directory.announce(url, public))
+                return await self._list([])
+            case m.GetProfile(key=key):
+                return self._profile(await self._person(key))
+            case m.SetConsent(key=key, named=named):
+                person = await self._person(key)
+                await self._directory.commit(lambda directory: directory.consent(person, named))
+                return self._profile(person)
+            case m.SubmitExamples(key=key, examples=examples):
+                return await self._submissions.submit((await self._person(key)).id, examples)
+            case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
+                return await self._submissions.withdraw((await self._person(key)).id, None if everything else ids)
+            case m.ListSubmissions(key=key, before=before):
+                return await self._submissions.own((await self._person(key)).id, before)
+            case m.ReviewSubmission(key=key):
+                return await self._submissions.review((await self._person(key)).id, message)
+            case m.ListApproved():
+                return await self._submissions.approved(message)
+            case m.RecordDataset():
+                return await self._submissions.record(message)
+            case m.OpenVote():
+                return await self.voting.open(message)
+            case m.CloseVote():
+                return await self.voting.close()
+            case m.GetTally(key=key, vote=vote, ballots=ballots):
+                # Those who are no person get the published part.
+                anonymous = not key and self._effects.community is not None
+                return await self.voting.tally(vote, "" if anonymous else (await self._person(key)).id, ballots=ballots)
+            case m.PrepareBallot(key=key):
+                return await self.voting.prepare((await self._person(key)).id, message)
+            case m.CastBallot(key=key):
+                return await self.voting.cast((await self._person(key)).id, message)
+            case m.GetProvenance():
+                return await self._provenance(message)
+            case _:
+                raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
+
+    # --- the directory --------------------------------------------------------------------------------------
+
+    async def _person(self, key: str) -> Person:
+        return (await self._directory.fresh()).authenticate(key, community=self._effects.community is not None)
+
+    def _profile(self, person: Person) -> dict[str, Any]:
+        community = self._effects.community
+        return {
+            "person": person.id,
+            "name": person.name,
+            "named": person.named,
+            "community": "" if community is None else community.charter.name,
+            "approvals": 0 if community is None else community.charter.approvals,
+        }
+
+    async def _change(self, message: m.ChangePerson) -> Person:
+        log, name, digest = self._directory, message.name, message.key_sha256
+        match message.action:
+            case "add":
+                await log.commit(lambda directory: directory.add(name, digest, self._effects.unix_s()))
+            case "renew":
+                await log.commit(lambda directory: directory.renew(name, digest))
+            case "tie":
+                await log.commit(lambda directory: directory.tie(name, message.invite))
+            case "remove" | "purge":
+                people = (await log.fresh()).find_removable(name)
+                await log.commit(lambda directory: directory.remove(people[0].id))
+                for person in people if message.action == "purge" else ():
+                    await self._submissions.withdraw(person.id, None)
+                return people[0]
+            case action:
+                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, remove or purge")
+        return log.state.find(name)
+
+    async def _list(self, people: list[Person], *, names: bool = True) -> m.PersonList:
+        records = {} if self._ledger is None else self._ledger.records
+        credit = dict.fromkeys(self._effects.nodes, 0) | {
+            peer: max(one.credit_flops, 0) for peer, one in records.items()
+        }
+        work: dict[str, list[int]] = {}
+        for peer, person in (await self._owners(credit)).items():
+            work.setdefault(person, []).append(credit[PeerId(peer)])
+        infos = tuple(
+            m.PersonInfo(
+                person=one.id,
+                name=one.name if names else "",
+                key_sha256=one.key_sha256,
+                added_unix_s=one.added_unix_s,
+                named=one.named,
+                machines=len(work.get(one.id, ())),
+                flops=float(sum(work.get(one.id, ()))),
+            )
+            for one in people
+        )
+        voting = bool(people) and (await self._votes.fresh()).running is not None
+        return m.PersonList(people=infos, url=self._directory.state.url, voting=voting)
+
+    async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
+        """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""
+        if (admissions := self._admissions) is None:
+            return dict.fromkeys(peers, OWNER)
+        owners = {invite: one.id for one in self._directory.state.people.values() for invite in one.invites}
+        peers = list(peers) if owners else []
+        unknown = [peer for peer in peers if self._invites.get(peer) in (None, *self._revoked)]
+        members = await concurrently(self._effects, lambda peer: admissions.member(PeerId(peer)), unknown)
+        self._invites |= {peer: invite for peer, (_, invite) in zip(unknown, members, strict=True)}
+        return {peer: owners[self._invites[peer]] for peer in peers if self._invites[peer] in owners}
+
+    @property
+    def _revoked(self) -> frozenset[str]:
+        """The invites whose members were excluded, and may have joined with another one since."""
+        return frozenset() if self._effects.community is None else self._effects.community.revoked
+
+    # --- provenance -----------------------------------------------------------------------------------------
+
+    async def _provenance(self, message: m.GetProvenance) -> dict[str, Any]:
+        releases = self._releases
+        await releases.fresh()
+        visible = [one for one in releases.entries() if not message.promoted_only or one["promoted"]]
+        if not message.release:
+            return {"releases": visible[::-1]}
+        release = releases.named(message.release)
+        entry = next((one for one in visible if release is not None and one["id"] == release.id), None)
+        if release is None or entry is None:
+            raise UnknownName(f"there is no {'promoted ' * message.promoted_only}release {message.release[:80]!r}")
+        vote = (await self._votes.fresh()).about(release.id)
+        lora = "" if release.lora is None else str(release.lora)
+        made = {"origin": dict(release.origin), "licence": release.licence, "lora": lora, "dataset": release.dataset}
+        trained = await self._training(release) if "session" in release.origin else {}
+        return entry | made | trained | {"vote": None if vote is None else vote.summary()}
+
+    async def _training(self, release: Release) -> dict[str, Any]:
+        """Returns who and what has contributed to a release that was trained in this network."""
+        record: dict[str, Any] = {"machines": {}, "audits": {}, "final": True, "validation_losses": []}
+        with suppress(ValueError):  # Older orchestrators wrote none.
+            record |= json.loads(await self._effects.read(training_key(release.id)) or b"")
+        newest = audits(self._ledger, SessionId(str(release.origin["session"])))
+        # The ledger settles the last steps some time after they are done.
+        audited = newest if record["final"] and newest.get("steps") else record["audits"]
+        machines = dict.fromkeys(audited.get("steps", ()), "") | record["machines"]
+        directory = await self._directory.fresh()
+        owners = await self._owners(machines)
+        agreed = {peer for peer, id in owners.items() if (owner := directory.get(id)) is not None and owner.named}
+        version = (await self._submissions.log.fresh()).datasets.get(release.dataset)
+        steps = audited.get("steps", {}).values()
+        return {
+            "dataset_version": None if version is None else version.number,
+            "authors": self._credits({} if version is None else version.authors),
+            "reviewers": self._credits({} if version is None else version.reviewers),
+            "volunteers": self._credits(Counter(owners.values())),
+            "machines": {
+                "named": sorted(machines[peer] or invented(peer) for peer in agreed),
+                "others": len(machines) - len(agreed),
+            },
+            "audits": {
+                "steps": sum(all_steps for all_steps, _ in steps),
+                "audited_steps": sum(audited_steps for _, audited_steps in steps),
+                "quarantines": audited["quarantines"],
+            }
+            if audited
+            else None,
+            "community": self._effects.community is not None,
+            "validation_losses": record["validation_losses"],
+        }
+
+    def _credits(self, counts: Mapping[str, int]) -> dict[str, Any]:
+        """Returns the names of the people who agree to be named, the most active first, and the number of the others."""
+        people = (self._directory.state.get(id) for id in sorted(counts, key=lambda id: -counts[id]))
+        named = [one.name for one in people if one is not None and one.named]
+        return {"named": named, "others": len(counts) - len(named)}

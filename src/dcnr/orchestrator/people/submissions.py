@@ -1,0 +1,176 @@
+"""Answers requests about submissions: stores and deletes their texts, logs reviews, and lists the approved ones for a dataset.
+
+A text is stored before its log entry and deleted after it, and the reply comes last. A sweep deletes the texts that a crash has left behind.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any
+
+from dcnr.errors import InvalidData, NoCapacity, StoreUnavailable, Unavailable
+from dcnr.machine import StoreDelete
+from dcnr.membership.rate_limit import TokenBuckets
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
+from dcnr.people.log import TEXTS, text_key, tombstone_key
+from dcnr.people.submissions import PENDING, Submission, Submissions
+from dcnr.protocol import messages as m
+
+_PAGE = 20
+"""Submissions in one page of a person's own."""
+_APPROVED_PAGE = 500
+"""Approved submissions in one reply: at most 16 MiB."""
+_DELETE_POLL_S = 0.05
+_DAY_S = 86400.0
+
+
+class StoredSubmissions:
+    """The submissions in the store, with the handlers of requests about them. ``person`` is the id of an authenticated person."""
+
+    def __init__(self, effects: Effects) -> None:
+        self._effects = effects
+        self.log = StoredLog(effects, Submissions())
+        per_day = effects.limits.person_examples_per_day
+        self._rates = TokenBuckets(per_day / _DAY_S, per_day)
+        self._sweeping = False
+
+    async def fresh(self) -> Submissions:
+        """Returns the newest state, with the number of approvals that the charter asks for."""
+        state = await self.log.fresh()
+        if (community := self._effects.community) is not None:
+            rule = community.charter.approvals, community.charter.version
+            if state.require(*rule) is not None:
+                await self.log.commit(lambda state: state.require(*rule))
+        return state
+
+    def start_sweeping(self) -> None:
+        if not self._sweeping:
+            self._sweeping = True
+            self._effects.flows.start(self._sweep())
+
+    async def _stored(self) -> list[str]:
+        """The ids of all texts in the store."""
+        return [key.removeprefix(TEXTS).removesuffix(".json") for key in await self._effects.listed(TEXTS)]
+
+    async def text(self, id: str) -> bytes | None:
+        """Reads a submission's text; ``None`` = it is missing or damaged."""
+        data = await self._effects.read(text_key(id))
+        return data if data is not None and hashlib.sha256(data).hexdigest() == id else None
+
+    # --- submitting and withdrawing -------------------------------------------------------------------------
+
+    async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
+        """Stores all examples or none. Raises :class:`InvalidData`, and :class:`NoCapacity` beyond the person's rate limit."""
+        check_batch(len(serialized), sum(map(len, serialized)))
+        examples = [RatedExample.from_bytes(data) for data in serialized]
+        state = await self.fresh()
+        texts = [state.text_of(example, person) for example in examples]
+        new = {id: data for id, data in texts if id not in state.by_id}
+        if not self._rates.take(person, self._effects.now, len(new)):
+            per_day = self._effects.limits.person_examples_per_day
+            raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
+        await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
+        trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
+        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s()))
+        return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
+
+    async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
+        """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
+        state = await self.fresh()
+        if ids is None:  # With those whose texts an interrupted request has not deleted.
+            left = (state.by_id.get(id) for id in await self._stored() if id in state.withdrawn)
+            ids = [*state.by_author.get(person, ()), *(one.id for one in left if one and one.author == person)]
+        state.own(person, ids)
+        for start in range(0, len(ids), BATCH_EXAMPLES):
+            some = ids[start : start + BATCH_EXAMPLES]
+            await self.log.commit(lambda state, some=some: state.withdraw(some))  # type: ignore[misc]
+            if not all(await concurrently(self._effects, self._delete, some)):
+                raise StoreUnavailable("the submission is withdrawn, but the store does not delete its text: try again")
+        return {"withdrawn": len(ids)}
+
+    async def _delete(self, id: str) -> bool:
+        """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
+        effects, pause_s = self._effects, _DELETE_POLL_S
+        await effects.write(tombstone_key(id), b"{}")
+        while pause_s < effects.limits.create_patience_s / 2:
+            effects.out.append(StoreDelete(keys=(text_key(id),)))  # It reports no result.
+            if await effects.read(text_key(id)) is None:
+                return True
+            await effects.pause(pause_s)
+            pause_s *= 2
+        return False
+
+    async def _sweep(self) -> None:
+        """Deletes the texts that are withdrawn, or that were stored but not logged within a request's deadline. Repeats that regularly."""
+        effects, limits = self._effects, self._effects.limits
+        while True:
+            stored = await self._stored()
+            await effects.pause(2 * limits.request_timeout_s)
+            try:
+                state = await self.log.commit(
+                    lambda state, ids=stored: state.withdraw(id for id in ids if id not in state.by_id)  # type: ignore[misc]
+                )
+            except Unavailable:
+                continue
+            await concurrently(effects, self._delete, [id for id in stored if id in state.withdrawn])
+            await effects.pause(limits.text_sweep_s)
+
+    # --- listing and reviewing ------------------------------------------------------------------------------
+
+    async def own(self, person: str, before: int) -> dict[str, Any]:
+        own = (await self.fresh()).by_author.get(person, {})
+        older = (one for one in reversed(own.values()) if not before or one.number < before)
+        page = list(islice(older, _PAGE + 1))
+        texts = await concurrently(self._effects, self.text, [one.id for one in page[:_PAGE]])
+        shown = [_shown(one, text) | {"status": one.status} for one, text in zip(page, texts, strict=False)]
+        return {"submissions": shown, "more": len(page) > _PAGE, "total": len(own)}
+
+    async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
+        """Logs a review, and returns the next submission to review. Its author and the other reviews stay hidden."""
+        state = await self.fresh()
+        if message.submission:
+            await self.log.commit(lambda state: state.review(person, message.submission, message.approve))
+        following = next(state.to_review(person, message.after), None)
+        shown = None if following is None else _shown(following, await self.text(following.id))
+        return {"next": shown, "waiting": state.waiting_for(person), "approvals": state.approvals}
+
+    async def approved(self, message: m.ListApproved) -> m.ApprovedList:
+        """Returns a page of the approved submissions. Raises :class:`InvalidData` if the store has lost a text."""
+        state = await self.fresh()
+        position = message.position or state.position
+        examples: list[m.ApprovedExample] = []
+        while not examples and (page := list(islice(state.approved(position, message.after), _APPROVED_PAGE))):
+            texts = await concurrently(self._effects, self.text, [one.id for one in page])
+            await self.log.fresh()  # A text may be missing because it has just been withdrawn.
+            for one, text in zip(page, texts, strict=True):
+                if text is not None:
+                    examples.append(m.ApprovedExample(submission=one.id, number=one.number, split=one.split, text=text))
+                elif one.id not in state.withdrawn:
+                    raise InvalidData(
+                        f"{text_key(one.id)} is missing or damaged: repair it with `dcnr store check`, or let its author withdraw it"
+                    )
+        return m.ApprovedList(
+            examples=tuple(examples),
+            position=position,
+            version=state.next_version(position),
+            pending=state.counts[PENDING],
+            held_out_questions=() if message.position else tuple(state.held_out_questions),
+        )
+
+    async def record(self, message: m.RecordDataset) -> dict[str, Any]:
+        state = await self.log.commit(
+            lambda state: state.freeze(
+                message.dataset, message.version, message.position, message.held_out, message.questions
+            )
+        )
+        return {"version": state.datasets[message.dataset].number}
+
+
+def _shown(submission: Submission, text: bytes | None) -> dict[str, Any]:
+    """Returns a submission for a page; its ``example`` is ``None`` if the store has lost the text."""
+    example = None if text is None else RatedExample.from_bytes(text).to_json()
+    return {"id": submission.id, "number": submission.number, "unix_s": submission.unix_s, "example": example}

@@ -1,0 +1,245 @@
+"""Client requests about people, their submissions and their votes (:mod:`dcnr.people`). Every request is idempotent.
+
+A request with a ``key`` acts as the person who has that key; '' = the owner of a network without a community.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from dcnr.protocol.base import Message
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Document(Message):
+    """A reply that is only displayed, as a JSON object."""
+
+    json: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangePerson(Message):
+    """Changes the directory of people. Answered by a :class:`PersonList` with that person."""
+
+    action: str
+    """``add``, ``renew`` (the key), ``tie`` (an invite), ``remove``, or ``purge``, which also withdraws all submissions."""
+    name: str
+    key_sha256: str = ""
+    invite: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListPeople(Message):
+    """Asks for all people."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListPersonalKeys(Message):
+    """Asks for all people without their names, as a gateway needs them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AnnounceGateway(Message):
+    """Stores the address for personal links. Answered by an empty :class:`PersonList`."""
+
+    url: str
+    public: bool
+    """Whether the address was given as ``--public-url``, and so takes precedence."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PersonInfo(Message):
+    person: str
+    name: str
+    key_sha256: str
+    added_unix_s: float
+    named: bool
+    """Whether the person agrees to be named in the provenance of releases."""
+    machines: int
+    """Number of the person's machines that are connected or have worked."""
+    flops: float
+    """The validated work of these machines."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PersonList(Message):
+    people: tuple[PersonInfo, ...]
+    url: str
+    """The address for personal links; '' = no gateway has announced one."""
+    voting: bool = False
+    """Whether a vote is open."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetProfile(Message):
+    """Asks for a person's name and consent, and the community's rules. Answered by a :class:`Document`."""
+
+    key: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetConsent(Message):
+    """Says whether the provenance of releases may name the person. Answered like :class:`GetProfile`."""
+
+    key: str
+    named: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SubmitExamples(Message):
+    key: str
+    examples: tuple[bytes, ...]
+    """Each a serialized :class:`~dcnr.people.examples.RatedExample`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WithdrawExamples(Message):
+    """Deletes the texts of the person's own submissions."""
+
+    key: str
+    submissions: tuple[str, ...]
+    everything: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListSubmissions(Message):
+    """Asks for a page of the person's own submissions, the newest first."""
+
+    key: str
+    before: int = 0
+    """Only submissions with a lower number; 0 = all."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReviewSubmission(Message):
+    """Reviews a submission, and asks for the next one to review whose number is above ``after``."""
+
+    key: str
+    submission: str = ""
+    """Id of the reviewed submission; '' = none."""
+    approve: bool = False
+    after: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListApproved(Message):
+    """Asks for a page of the approved submissions whose numbers are above ``after``."""
+
+    after: int = 0
+    position: int = 0
+    """The ``position`` of the first page; 0 = this is the first."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApprovedExample(Message):
+    submission: str
+    number: int
+    split: str
+    """``train`` or ``validation`` if it is in a frozen dataset, else ''."""
+    text: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApprovedList(Message):
+    examples: tuple[ApprovedExample, ...]
+    """Empty after the last page."""
+    position: int
+    """Number of the newest log entry whose approvals count."""
+    version: int
+    """The number that a dataset of these examples gets."""
+    pending: int
+    """Number of submissions that wait for review."""
+    held_out_questions: tuple[str, ...]
+    """Hashes of the questions that earlier versions hold out; only in the first page."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordDataset(Message):
+    """Records that a dataset was frozen from an :class:`ApprovedList`."""
+
+    dataset: str
+    version: int
+    position: int
+    held_out: tuple[str, ...]
+    """Ids of the submissions that are held out for the first time."""
+    questions: tuple[str, ...] = ()
+    """Hashes of the questions that are held out for the first time."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FreezeCandidate(Message):
+    """Creates an unpromoted release from a checkpoint, if a vote with ``quota`` ballots per person can be opened. Answered by a stream of
+    :class:`~dcnr.protocol.releases.ReleaseProgress`."""
+
+    session: str
+    step: int
+    release: str
+    """Name of the release."""
+    quota: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenVote(Message):
+    """Opens a vote between a release and the current one. Answered like :class:`GetTally`."""
+
+    candidate: str
+    quota: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CloseVote(Message):
+    """Ends the open vote without a winner. Answered like :class:`GetTally`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetTally(Message):
+    """Asks for a vote's tally. Answered by a :class:`Document`."""
+
+    vote: int = 0
+    """Number of the vote; 0 = the newest."""
+    key: str = ""
+    """If it identifies a person, the reply also has that person's ballots."""
+    ballots: bool = False
+    """Whether the reply has all ballots."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrepareBallot(Message):
+    """Asks whether the person may cast a ballot in the open vote, and between which releases."""
+
+    key: str
+    question: str
+    """Hash of the person's own question; '' = draw a held-out one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BallotPrepared(Message):
+    vote: int
+    candidate: str
+    current: str
+    question: str
+    """Hash of the question."""
+    prompt: bytes
+    """The messages of a held-out question as JSON; empty for the person's own."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CastBallot(Message):
+    """Casts a ballot; the fields are those of :class:`~dcnr.people.votes.Ballot`. Answered like :class:`GetTally`."""
+
+    key: str
+    vote: int
+    receipt: str
+    question: str
+    pick: str
+    candidate: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetProvenance(Message):
+    """Asks what a release was made of, and by whom. Answered by a :class:`Document`."""
+
+    release: str
+    """Name or id of the release; '' = a list of the releases in place of one's provenance."""
+    promoted_only: bool = False
+    """Whether releases that never were current count as unknown."""
