@@ -67,6 +67,26 @@ def test_every_form_gives_the_same_dataset(net, run, files):
     assert "at most 512" in run("data", "add", *files[0], "--like", "chat", "--context", 513, code=1).stderr
 
 
+def test_the_owner_alone_freezes_versions_whose_held_out_examples_stay(net, run, local, tmp_path):
+    """The release's template refuses one of the examples, which must not stop the others."""
+    template = "{% if 'refuse' in messages[0].content %}{{ raise_exception('no') }}{% endif %}" + small_qwen3.TEMPLATE
+    net.add_release(read_pretrained(small_qwen3.write(tmp_path / "picky", template)), name="picky")
+    held = []
+    for version, questions in enumerate((["refuse me", *range(20)], range(20, 100)), 1):
+        examples = [{"prompt": talk(f"{question}?"), "chosen": "ok"} for question in questions]
+        url, body = (
+            f"http://{local.gateways[0].address}/api/v1/submissions",
+            json.dumps({"examples": examples}).encode(),
+        )
+        urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})).close()
+        done = run("train", "picky", "--data", "community", "--lora", "--steps", 1, "--detach")
+        assert "refused by the chat template: submission 1\n" in done.stderr
+        net.session(done.stdout.strip()).wait(progress=False)
+        held.append({example.tokens for example in net.chat_examples(f"community-v{version}", "picky")})
+    assert held[0]
+    assert held[0] < held[1]
+
+
 def test_training_shows_an_example_and_has_rows_of_the_longest_one(net, run, files):
     length = Manifest.from_bytes(net.dataset("pairs")[1]).chat_length
     for data in (files[1], ["pairs"]):

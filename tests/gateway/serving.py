@@ -14,11 +14,13 @@ import aiohttp
 import tokenizers
 
 from dcnr.config import Limits
+from dcnr.data.chat.uploads import read_upload
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.errors import UnknownName
 from dcnr.gateway.application import application
 from dcnr.gateway.middleware import Access
-from dcnr.gateway.ports import Listed, Prompt
+from dcnr.gateway.personal_models import People
+from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
 from dcnr.roles.web import server_of
@@ -58,6 +60,7 @@ class Model:
     context: int = 256
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
+    serving: ServingState = field(default_factory=ServingState)
     piece_tokens: int = 1
     """Tokens in one message."""
     fails: Exception | None = None
@@ -88,6 +91,8 @@ class Model:
         self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
     ) -> AsyncGenerator[Piece]:
         self.asked.append({"prompt": tuple(prompt), "max_tokens": max_tokens, "sampling": sampling, "seed": seed})
+        if "cache_salt" in settings:
+            self.asked[-1]["cache_salt"] = settings["cache_salt"]
         self.open += 1
         self._news.set()
         try:
@@ -134,10 +139,13 @@ class Network:
 
 
 @asynccontextmanager
-async def served(model: Model, access: Access = LOCAL, watched: Any = None, **limits: Any) -> AsyncIterator[str]:
-    """The address of a gateway in this process."""
+async def served(
+    model: Model, access: Access = LOCAL, watched: Any = None, calls: Any = None, **limits: Any
+) -> AsyncIterator[str]:
+    """The address of a gateway in this process. ``calls``: the orchestrator for people."""
     changed = replace(Limits(), **limits)
-    server = server_of(application(Network(model), access, changed, watched), changed)
+    people = calls and People(calls, read_upload, changed)
+    server = server_of(application(Network(model), access, changed, watched, people), changed)
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         serving = asyncio.create_task(server.serve([listener]))
         try:

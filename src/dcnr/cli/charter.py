@@ -54,6 +54,14 @@ LimitOption = Annotated[
         "thousandths), or unvetted (percentage of a session on PNodes that have not passed enough audits). NAME=none removes a limit.",
     ),
 ]
+ApprovalsOption = Annotated[
+    int | None,
+    typer.Option(min=0, max=100, help="How many other people must approve a submitted example. At first: 1."),
+]
+VoteOption = Annotated[
+    bool | None,
+    typer.Option("--vote/--no-vote", help="Whether a release must win a vote to become the current one. At first: no."),
+]
 
 
 # --- commands ------------------------------------------------------------------------------------------------
@@ -63,7 +71,7 @@ LimitOption = Annotated[
 @command
 @headings(
     {
-        "Community": "name open expires test",
+        "Community": "name open expires test approvals vote",
         "Roles": "governor threshold orchestrator producer operator",
         "What may run": "only_model only_dataset limit",
     }
@@ -102,13 +110,15 @@ def new(
     test: Annotated[
         bool, typer.Option("--test", help="Found a test network, where PNodes may give wrong results on purpose.")
     ] = False,
+    approvals: ApprovalsOption = None,
+    vote: VoteOption = None,
     output: OutputOption = None,
 ) -> None:
     """Write and sign the first charter of a new community. Options for keys and ids can be repeated.
 
     `dcnr orchestrator` founds a community without this command, too: then you are its only governor.
     """
-    from dcnr.trust.charter import NAME_BYTES, Charter
+    from dcnr.trust.charter import APPROVALS, NAME_BYTES, Charter
 
     if (size := len(name.encode())) > NAME_BYTES:
         raise UsageError(f"--name takes up to {NAME_BYTES} bytes in UTF-8, found {size}: choose a shorter one")
@@ -130,6 +140,8 @@ def new(
         protocol_min=PROTOCOL_VERSION_MIN,
         expires=_expiry(expires),
         test=test,
+        approvals=APPROVALS if approvals is None else approvals,
+        vote=bool(vote),
     )
     draft = _signed(charter, ())
     path = _write_new(output or Path("charter.json"), draft)
@@ -145,7 +157,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test",
+        "Community": "name open closed expires end_test approvals vote",
     }
 )
 def propose(
@@ -192,6 +204,8 @@ def propose(
             help="This is no test network any more: PNodes that misbehave on purpose end. It cannot be undone.",
         ),
     ] = False,
+    approvals: ApprovalsOption = None,
+    vote: VoteOption = None,
     output: OutputOption = None,
     network: NetworkOption = None,
 ) -> None:
@@ -225,6 +239,8 @@ def propose(
         "open": True if open else False if closed else None,
         "name": name,
         "test": False if end_test else None,
+        "approvals": approvals,
+        "vote": vote,
     }
     changes |= {field: value for field, value in given.items() if value is not None}
     changes["limits"] = _limited(old.limits, limit)

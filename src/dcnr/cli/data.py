@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from dcnr.cli import data_export
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
 from dcnr.cli.hub import with_hub
@@ -30,7 +31,7 @@ SHOWN_COLUMNS = 20
 """Maximum number of dataset columns that ``dcnr data show`` lists."""
 
 app = typer.Typer(
-    help="Add, list, show and delete datasets. Files are read and tokenized on this machine, then uploaded.",
+    help="Add, list, show, export and delete datasets. Files are read and tokenized on this machine, then uploaded.",
     no_args_is_help=True,
 )
 
@@ -288,6 +289,9 @@ def show(
     print_table(("column", "dtype", "shape of a row"), rows)
     for column, labels in facts.get("classes", {}).items():
         print_table((f"class of {column}", "label"), enumerate(labels))
+
+
+app.command("export")(data_export.export)
 
 
 @app.command("delete")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
 
 import typer
@@ -15,6 +17,9 @@ from dcnr.cli.parsing import parse_listen, parse_names
 from dcnr.cli.show.output import command, say, warn
 from dcnr.errors import Unavailable, UsageError
 
+if TYPE_CHECKING:
+    import ssl
+
 KEYS = "api-keys"
 """Name of the file with API keys in a gateway's home folder."""
 AllowOriginOption = Annotated[
@@ -24,6 +29,78 @@ AllowOriginOption = Annotated[
         help="Web pages that may call the API from a browser (CORS), such as https://chat.example.org; * allows all.",
     ),
 ]
+PublicUrlOption = Annotated[
+    str,
+    typer.Option(
+        metavar="URL",
+        help="Address at which people reach the gateway, such as https://chat.example.org, for their links. Requests then need a key.",
+    ),
+]
+TlsCertOption = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Serve HTTPS with this certificate chain (PEM). It is read at the start."),
+]
+TlsKeyOption = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="The certificate's private key (PEM). Default: in the same file.")
+]
+
+
+def parse_url(given: str, option: str) -> str:
+    """Returns a gateway's address in lower case, without a default port or a trailing slash. Raises :class:`UsageError`."""
+    with suppress(ValueError, UsageError):
+        url = urlsplit(given.strip())
+        if url.scheme in ("http", "https") and not (url.query or url.fragment) and given.isprintable():
+            return _origin(f"{url.scheme}://{url.netloc}") + url.path.rstrip("/")
+    raise UsageError(f"{option} {given}: expected http(s)://HOST[:PORT][/PATH], as in https://chat.example.org")
+
+
+def is_local_url(url: str) -> bool:
+    from dcnr.roles.process import is_loopback
+
+    return is_loopback(urlsplit(url).hostname or "")
+
+
+def warn_of_plain_http(url: str) -> None:
+    if url.startswith("http:") and not is_local_url(url):
+        warn(
+            f"warning: {url} is plain HTTP, so others on the network can read keys and conversations. Give the gateway --tls-cert FILE, "
+            "or put a proxy with HTTPS in front of it"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Exposure:
+    """How a gateway is reached: the options that `dcnr gateway` and `dcnr up` share."""
+
+    listen: str
+    public_url: str
+    tls: ssl.SSLContext | None
+
+    @staticmethod
+    def of(listen: str, public_url: str, certificate: Path | None, key: Path | None) -> Exposure:
+        """Checks the options, and warns of plain HTTP beyond loopback. Raises :class:`UsageError`."""
+        from dcnr.roles.web import tls_context
+
+        if key is not None and certificate is None:
+            raise UsageError("--tls-key needs --tls-cert")
+        url = public_url and parse_url(public_url, "--public-url")
+        exposure = Exposure(listen=listen, public_url=url, tls=tls_context(certificate, key) if certificate else None)
+        warn_of_plain_http(url if url.startswith("http:") and not is_local_url(url) else exposure.url(listen))
+        return exposure
+
+    @property
+    def needs_keys(self) -> bool:
+        """Whether other machines reach the gateway, directly or through a proxy."""
+        return not is_local(self.listen) or bool(self.public_url and not is_local_url(self.public_url))
+
+    def url(self, address: str) -> str:
+        return f"{'https' if self.tls else 'http'}://{address}"
+
+    def offers(self, address: str) -> str:
+        from dcnr.roles.web import reachable_url
+
+        url = self.public_url or reachable_url("https" if self.tls else "http", address)
+        return f"the dashboard is at {url}/ and the OpenAI-compatible API at {url}/v1"
 
 
 def parse_origins(text: str) -> tuple[str, ...]:
@@ -49,10 +126,6 @@ def is_local(listen: str) -> bool:
     return is_loopback(host_of(listen))
 
 
-def offers(address: str) -> str:
-    return f"the dashboard is at http://{address}/ and the OpenAI-compatible API at http://{address}/v1"
-
-
 def has_packages() -> bool:
     """Whether the optional packages of the web server are installed."""
     import importlib.util
@@ -60,7 +133,7 @@ def has_packages() -> bool:
     return importlib.util.find_spec("uvicorn") is not None
 
 
-def open_keys(listen: str, file: Path | None) -> tuple[str, ...]:
+def open_keys(url: str, file: Path | None) -> tuple[str, ...]:
     """Returns the API keys in ``file`` (none for ``None``), and prints the key if it had to be created. Raises :class:`Unavailable` if the
     gateway's packages are missing, or if the file has no key."""
     if not has_packages():
@@ -71,12 +144,12 @@ def open_keys(listen: str, file: Path | None) -> tuple[str, ...]:
 
     keys, made = open_api_keys(file)
     if made:
-        warn(f"API key for http://{listen}, kept in {file}:  {keys[0]}")
+        warn(f"API key for {url}, kept in {file}:  {keys[0]}")
     return keys
 
 
 @command
-@headings({"Access": "listen api_key_file allow_host allow_origin"})
+@headings({"Access": "listen public_url tls_cert tls_key api_key_file allow_host allow_origin"})
 def gateway(
     listen: Annotated[
         str,
@@ -85,6 +158,9 @@ def gateway(
             help="Address to listen on, as HOST:PORT. If other machines reach it, requests need an API key.",
         ),
     ] = "127.0.0.1:8000",
+    public_url: PublicUrlOption = "",
+    tls_cert: TlsCertOption = None,
+    tls_key: TlsKeyOption = None,
     network: NetworkOption = None,
     api_key_file: Annotated[
         Path | None,
@@ -113,16 +189,17 @@ def gateway(
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,
 ) -> None:
-    """Serve the OpenAI-compatible API and the dashboard."""
+    """Serve the OpenAI-compatible API, chat page and dashboard."""
     listen, origins = parse_listen(listen), parse_origins(allow_origin)
     from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 
     if serve_precision not in ("", *SERVING_PRECISIONS):
         raise UsageError(f"--serve-precision {serve_precision}: expected int8, fp16 or float32")
     folder = home or state_folder() / "gateway"
-    file = api_key_file or (None if is_local(listen) else folder / KEYS)
+    exposure = Exposure.of(listen, public_url, tls_cert, tls_key)
+    file = api_key_file or (folder / KEYS if exposure.needs_keys else None)
     network_address = find_network(network)
-    keys = open_keys(listen, file)
+    keys = open_keys(exposure.url(listen), file)
     from dcnr.roles.gateway import run_gateway
 
     run_gateway(
@@ -133,5 +210,7 @@ def gateway(
         hosts=parse_names(allow_host),
         origins=origins,
         precision=serve_precision,
-        ready=lambda address: say(f"{offers(address)} (Ctrl-C ends it)"),
+        public_url=exposure.public_url,
+        tls=exposure.tls,
+        ready=lambda address: say(f"{exposure.offers(address)} (Ctrl-C ends it)"),
     )

@@ -13,7 +13,7 @@ from dcnr.cli.parsing import parse_listen
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, moment, print_json, print_table, say, warn
 from dcnr.cli.trust import DAYS, Operator
-from dcnr.errors import UsageError
+from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 
 if TYPE_CHECKING:
@@ -44,6 +44,14 @@ def invite(
             "the invite is valid. `dcnr trust issue` renews that.",
         ),
     ] = False,
+    person: Annotated[
+        str,
+        typer.Option(
+            "--for",
+            metavar="NAME",
+            help="Credit this person (`dcnr people list`) with the work of the machines that join.",
+        ),
+    ] = "",
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -54,6 +62,12 @@ def invite(
     with open_client(network) as net:
         operator = Operator(net) if trusted else None
         created = net.invite(uses, days * _DAY_S)
+        try:
+            if person:
+                net.tie_invite(person, created.invite)
+        except UnknownName:
+            net.revoke_invite(created.invite, False)
+            raise
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
     issued = Invite(community=created.community, addresses=given or created.addresses, join_key=created.join_key)
     text = str(issued)
@@ -68,6 +82,8 @@ def invite(
     warn(
         f"For {uses} machine{'s' * (uses != 1)}, valid for {days:g} day{'s' * (days != 1)}. On each of them:  dcnr join 'INVITE'"
     )
+    if person:
+        warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
     warn(f"To end it:  dcnr invite revoke {created.invite}")
     if trusted:
         warn(f"Trusted until {moment(until_unix_s)}. To renew that:  dcnr trust issue {created.invite}")

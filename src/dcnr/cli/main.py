@@ -35,6 +35,7 @@ from dcnr.cli import (
     model,
     nodes,
     orchestrator,
+    people,
     plan,
     pnode,
     session,
@@ -43,6 +44,7 @@ from dcnr.cli import (
     train,
     trust,
     up,
+    vote,
 )
 from dcnr.cli.doctor import doctor
 from dcnr.cli.help import use_headings
@@ -76,7 +78,14 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "orchestrator": orchestrator.orchestrator,
         "store": store.app,
     },
-    "Govern a community": {"invite": invite.app, "identity": identity.app, "charter": charter.app, "trust": trust.app},
+    "Govern a community": {
+        "people": people.app,
+        "vote": vote.app,
+        "invite": invite.app,
+        "identity": identity.app,
+        "charter": charter.app,
+        "trust": trust.app,
+    },
     "Configure": {"config": config.app, "completion": completion.completion},
     "Developer tools": {"bench": bench.bench, "simulate": simulate.simulate, "chaos": chaos.chaos},
 }

@@ -121,10 +121,11 @@ def show(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show a model's VNodes, or a release's license and origin."""
+    """Show a model's VNodes, or a release's license and provenance."""
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import canonical_json
     from dcnr.model.positions import positions
+    from dcnr.people.provenance import contributions
 
     with open_client(network) as net:
         try:
@@ -132,10 +133,14 @@ def show(
         except UnknownName:
             release_info = net.release(name)
             analysed = analyse(net.network(release_info.release.network)[1])
+            provenance = net.provenance(release_info.id)
             if json:
-                print_json(release.release_facts(release_info) | {"positions": positions(analysed)})
+                print_json(
+                    release.release_facts(release_info) | {"positions": positions(analysed), "provenance": provenance}
+                )
             else:
-                release.print_release(release_info, _lengths(analysed))
+                facts = {label.lower(): text for label, text in contributions(provenance).items()}
+                release.print_release(release_info, facts | _lengths(analysed))
             release.warn_of_old_import(net, release_info.release)
             return
     if json:

@@ -103,7 +103,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
             warn(f"release {release.name}: {advice}")
 
 
-def print_release(info: ReleaseInfo, lengths: dict[str, str] | None = None) -> None:
+def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
     from dcnr.session.recipe import NOT_REPEATABLE
     from dcnr.session.release import TOKENIZER_CONFIG, is_mixed
@@ -123,7 +123,7 @@ def print_release(info: ReleaseInfo, lengths: dict[str, str] | None = None) -> N
         "exactness": NOT_REPEATABLE * is_mixed(release.origin),
         "added": moment(info.added_unix_s),
         "standing": _standing(info),
-        **(lengths or {}),
+        **(details or {}),
         "tokenizer": "" if release.tokenizer is None else f"{release.tokenizer.vocab:,} tokens",
         "chat template": "yes" if release.chat_template else "",
         "special tokens": ", ".join(f"{name} {token}" for name, token in named.items() if isinstance(token, str)),

@@ -101,7 +101,7 @@ def train(
         str,
         typer.Option(
             metavar="PATH|URI|HANDLE",
-            help="Files (a path, folder, glob, http(s):// or s3://), or the name or handle of a dataset.",
+            help="A path, glob or URL; a dataset's name or handle; or community: the approved examples.",
         ),
     ],
     mode: Annotated[

@@ -14,7 +14,16 @@ import typer
 
 from dcnr.cli.connection import every_network, state_folder, up_note
 from dcnr.cli.flags import headings
-from dcnr.cli.gateway import KEYS, AllowOriginOption, is_local, offers, open_keys, parse_origins
+from dcnr.cli.gateway import (
+    KEYS,
+    AllowOriginOption,
+    Exposure,
+    PublicUrlOption,
+    TlsCertOption,
+    TlsKeyOption,
+    open_keys,
+    parse_origins,
+)
 from dcnr.cli.options import (
     ORCHESTRATOR,
     CacheLimitOption,
@@ -79,7 +88,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 @headings(
     {
         "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",
-        "OpenAI-compatible API and dashboard": "http allow_origin",
+        "OpenAI-compatible API and dashboard": "http public_url tls_cert tls_key allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
     }
@@ -146,6 +155,9 @@ def up(
         ),
     ] = None,
     allow_origin: AllowOriginOption = "",
+    public_url: PublicUrlOption = "",
+    tls_cert: TlsCertOption = None,
+    tls_key: TlsKeyOption = None,
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
@@ -176,12 +188,19 @@ def up(
         )
     gateway_keys = folder / "gateway" / KEYS
     gateway: tuple[str, ...] = ()
+    passed = {
+        "--allow-origin": ",".join(parse_origins(allow_origin)),
+        "--public-url": public_url,
+        "--tls-cert": tls_cert and tls_cert.absolute(),
+        "--tls-key": tls_key and tls_key.absolute(),
+    }
+    exposure = None
     if http is not None:
-        http = parse_listen(http, "--http")
-        gateway = ("--listen", http, *([] if is_local(http) else ["--api-key-file", str(gateway_keys)]))
-        gateway += ("--allow-origin", ",".join(parse_origins(allow_origin))) if allow_origin else ()
-    elif allow_origin:
-        raise UsageError("--allow-origin needs --http")
+        exposure = Exposure.of(parse_listen(http, "--http"), public_url, tls_cert, tls_key)
+        passed |= {"--listen": exposure.listen, "--api-key-file": gateway_keys if exposure.needs_keys else None}
+        gateway = tuple(word for option, value in passed.items() if value for word in (option, str(value)))
+    elif given := [option for option, value in passed.items() if value]:
+        raise UsageError(f"{given[0]} needs --http")
     local = LocalNetwork(
         folder,
         pnodes,
@@ -205,8 +224,8 @@ def up(
         gateway=gateway,
     )
     folder.mkdir(parents=True, exist_ok=True)
-    if http is not None:
-        open_keys(http, None if is_local(http) else gateway_keys)
+    if exposure is not None:
+        open_keys(exposure.url(exposure.listen), gateway_keys if exposure.needs_keys else None)
     sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
         summary = f"{pnodes} PNode{'s' * (pnodes > 1)} of {threads} thread{'s' * (threads > 1)}"
@@ -217,8 +236,8 @@ def up(
             say("others can join it:  dcnr invite")
         elif charter is not None:
             say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
-        for child in net.gateways:
-            say(offers(child.address))
+        if exposure is not None:
+            say(exposure.offers(net.gateways[0].address))
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")
         restarter = Restarter(net, warn)
         while True:

@@ -260,6 +260,7 @@ class Weights(Blocking[AsyncWeights]):
 
     read = waits(AsyncWeights.read)
     read_stored = waits(AsyncWeights.read_stored)
+    provenance = waits(AsyncWeights.provenance)
     read_adapter = waits(AsyncWeights.read_adapter)
 
 
@@ -334,6 +335,16 @@ class Client(Blocking[AsyncClient]):
     nodes = waits(AsyncClient.nodes)
     drain = waits(AsyncClient.drain)
     block = waits(AsyncClient.block)
+
+    add_person = waits(AsyncClient.add_person)
+    people = waits(AsyncClient.people)
+    remove_person = waits(AsyncClient.remove_person)
+    tie_invite = waits(AsyncClient.tie_invite)
+    open_vote = waits(AsyncClient.open_vote)
+    close_vote = waits(AsyncClient.close_vote)
+    tally = waits(AsyncClient.tally)
+    provenance = waits(AsyncClient.provenance)
+    approved_examples = iterates(AsyncClient.approved_examples)
 
     invite = waits(AsyncClient.invite)
     invites = waits(AsyncClient.invites)

@@ -9,11 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.client import numbering
+from dcnr.client import community_data, numbering
 from dcnr.client.chat_examples import examples_in
 from dcnr.client.fitting import DataFitter, as_names, is_files, prepare, upload
+from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import DataSource, Model, Progress, ReadOptions, Understood
-from dcnr.client.releases import ReleaseRequests
 from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
 from dcnr.client.train_options import TrainOptions
@@ -40,7 +40,7 @@ TOKENIZER = "bpe:4096"
 """The default tokenizer for new text: byte-level BPE with 4,096 tokens."""
 
 
-class AsyncClient(ReleaseRequests):
+class AsyncClient(PeopleRequests):
     """The asyncio client of a DCNR network, for models, datasets and training. :class:`Requests` has its address and other methods."""
 
     async def session(self, name: str) -> AsyncRun:
@@ -240,10 +240,14 @@ class AsyncClient(ReleaseRequests):
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
-        if isinstance(data, str) and not is_files(data):
-            dataset, choice = await fitter.stored(data)
-        else:
+        if not isinstance(data, str) or is_files(data):
             dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
+        elif await community_data.means_community(self, data):
+            approved = await community_data.snapshot(self, notify, options.on_progress)
+            dataset, choice = await fitter.added(self._toolkit, approved.splits, (await self.network(network))[1])
+            await approved.record(self, dataset)
+        else:
+            dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         recipe = fitter.recipe(choice, manifest)
         if options.steps is None:

@@ -129,11 +129,13 @@ class Answers:
         logprobs: int = -1,
         prompt_logprobs: bool = False,
         min_tokens: int = 0,
+        cache_salt: str = "",
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
         ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
+        Only requests with the same ``cache_salt`` share entries of the prefix cache.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``.
@@ -155,6 +157,7 @@ class Answers:
                 logprobs=logprobs,
                 prompt_logprobs=prompt_logprobs,
                 min_tokens=min_tokens if stop else 0,
+                cache_salt=cache_salt,
             )
             completion = _Completion(request=request, tokenizer=model.tokenizer)
             while not completion.finish:

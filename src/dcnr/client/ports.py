@@ -19,7 +19,17 @@ from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
 from dcnr.session.release import Release
 
-DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any] | Sequence[Mapping[str, Any]]
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChatSplits:
+    """Conversations whose split is decided already: the messages of each, by the name under which errors refer to it."""
+
+    name: str
+    train: Mapping[str, Sequence[Mapping[str, str]]]
+    validation: Mapping[str, Sequence[Mapping[str, str]]]
+
+
+DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any] | Sequence[Mapping[str, Any]] | ChatSplits
 """Training data as a user gives them: a path, a glob, a dataset handle, several paths, arrays [rows, ...] by column name, or a list of
 records as in a JSON Lines file."""
 

@@ -7,6 +7,8 @@ import hashlib
 from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from dcnr.client.ports import Pretrained, PretrainedAdapter, Progress
 from dcnr.client.requests import Requests, info_of
@@ -244,6 +246,7 @@ class ReleaseRequests(Requests):
             return await self.data.get_dataset_object(weights_key(release.weights[vnode].sha256))
 
         return AsyncWeights(
+            load_provenance=partial(self._provenance, info.id),
             name=release.name,
             step=0,
             definition=(await self.network(release.network))[1],
@@ -256,6 +259,12 @@ class ReleaseRequests(Requests):
             origin=release.origin,
             base=await self._base(release.origin),
         )
+
+    async def _provenance(self, release: str) -> dict[str, Any]:
+        try:
+            return await self.document(m.GetProvenance(release=release))
+        except Refused:  # Older orchestrators have none.
+            return {}
 
     async def _session_weights(self, info: m.SessionInfo, step: int) -> AsyncWeights:
         run = AsyncRun(self, info.session)

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import json
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Self
+from typing import Any, Self
 
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool, Reply
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import InvalidData, NotFound, Refused, UnknownName, UsageError
+from dcnr.errors import InvalidData, NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
 from dcnr.inference.detokenizer import Detokenizer, begins_text
 from dcnr.inference.sampling_defaults import own_sampling
@@ -27,6 +29,7 @@ from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
+from dcnr.trust.charter import read_charter
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 from dcnr.trust.ledger import check_command
 
@@ -76,6 +79,10 @@ class Requests:
         """Sends a request, and returns its reply of type ``kind``: see :meth:`OrchestratorPool.expect`."""
         return await self._orchestrators.expect(message, kind)
 
+    async def document(self, message: m.Message) -> dict[str, Any]:
+        """Sends a request whose reply is a JSON object, and returns that."""
+        return dict(json.loads((await self.expect(message, m.Document)).json))
+
     def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]:
         """Sends a request, and streams its replies: see :meth:`OrchestratorPool.stream`."""
         return self._orchestrators.stream(message, watched)
@@ -116,7 +123,8 @@ class Requests:
 
     async def publish_charter(self, charters: Sequence[bytes]) -> int:
         """Let the community adopt a new charter, the last one of ``charters``. Returns the version that applies."""
-        return (await self.expect(m.PublishCharter(charters=tuple(charters)), m.CharterPublished)).version
+        request = m.PublishVoteCharter if charters and _demands_vote(charters[-1]) else m.PublishCharter
+        return (await self.expect(request(charters=tuple(charters)), m.CharterPublished)).version
 
     async def certify(self, certificate: Signed) -> None:
         """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.OperatorCertificate`."""
@@ -130,7 +138,7 @@ class Requests:
         return await self.expect(m.GetStatus(), m.Status)
 
     async def mirrored(self, part: str = "work") -> m.MirrorState | None:
-        """Waits a few seconds for the mirror to catch up with one ``part`` of the store, ``work`` or ``community``.
+        """Waits a few seconds for the mirror to catch up with one ``part`` of the store, ``work``, ``community`` or ``people``.
 
         Returns the mirror's state, whose lag is then 0 s; ``None`` = there is no mirror.
         """
@@ -426,6 +434,14 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
         used_by=entry.used_by,
         model_name=entry.model_name,
     )
+
+
+def _demands_vote(envelope: bytes) -> bool:
+    """Whether the charter in a DSSE envelope demands a vote. The orchestrator checks everything else."""
+    try:
+        return read_charter(base64.b64decode(json.loads(envelope)["payload"])).vote
+    except (ValueError, TypeError, KeyError, ProtocolError):
+        return False
 
 
 def check_prompt(prompt: str) -> None:

@@ -50,6 +50,7 @@ class AsyncWeights:
     licence: str = ""
     origin: Mapping[str, str | int] = field(default_factory=dict, repr=False)
     """Provenance of the weights, as in :attr:`dcnr.session.release.Release.origin`."""
+    load_provenance: Callable[[], Awaitable[dict[str, Any]]] | None = field(default=None, repr=False)
     base: Release | None = None
     """The release to which the LoRA adapter of these weights applies; ``None`` = they have none."""
     _trained: Network = field(init=False, repr=False)
@@ -76,6 +77,10 @@ class AsyncWeights:
     def lora(self) -> LoRA | None:
         """The settings of the LoRA adapter that is merged into these weights; ``None`` = there is none."""
         return lora_in(self.rewrites)
+
+    async def provenance(self) -> dict[str, Any]:
+        """Who has contributed to a release, and how it was checked, as ``Client.provenance`` returns it; empty for a session."""
+        return {} if self.load_provenance is None else await self.load_provenance()
 
     async def read_adapter(self, vnode: VNodeId) -> dict[str, Array]:
         """Download the matrices ``<target>.a`` and ``<target>.b`` of the adapter VNode ``<layer>_lora`` (:mod:`dcnr.model.adapters`)."""

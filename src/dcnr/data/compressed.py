@@ -61,6 +61,10 @@ _DECOMPRESSORS: dict[bytes, Callable[..., Any]] = {
 """Readers of compressed files, by the pattern of their magic number."""
 
 
+def is_compressed(content: bytes) -> bool:
+    return any(re.match(magic, content) for magic in _DECOMPRESSORS)
+
+
 @contextmanager
 def decompressed(raw: IO[bytes]) -> Iterator[IO[bytes]]:
     """Yields the stream of the content of an open file, compressed or not, and closes the file afterwards."""

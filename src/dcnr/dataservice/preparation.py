@@ -14,9 +14,6 @@ from dcnr.errors import UsageError
 from dcnr.ids import DatasetId, Sha256
 from dcnr.session.dataset import Column, Manifest, Shard, shard_key
 
-VALIDATION_SPLIT = 0.05
-"""Default share of held-out data for files."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreparedDataset:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
@@ -10,33 +12,60 @@ from starlette.routing import Route
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError
-from dcnr.gateway import chat_completions, completions, dashboard, models, monitoring, tokenization
+from dcnr.gateway import (
+    ballots,
+    chat_completions,
+    completions,
+    contributions,
+    dashboard,
+    models,
+    monitoring,
+    tokenization,
+)
 from dcnr.gateway.errors import refuse
 from dcnr.gateway.generation import Gateway
 from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
+from dcnr.gateway.personal_keys import PersonalKeys
+from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
 
 
 def application(
-    network: TextModels, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
+    network: TextModels,
+    access: Access,
+    limits: Limits = LIMITS,
+    watched: NetworkState | None = None,
+    people: People | None = None,
 ) -> Starlette:
-    """Builds the gateway's application: the API and, with ``watched``, the dashboard."""
-    routes = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES, *monitoring.ROUTES]
+    """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints."""
+    personal = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES]
+    if people is not None:
+        personal += [*contributions.ROUTES, *ballots.routes()]
+    routes = [*personal, *monitoring.ROUTES]
     if watched is not None:
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]
-    app, metrics = guarded_app(routes, access, limits)
+    app, metrics = guarded_app(routes, access, limits, personal=personal, keys=people.keys if people else None)
     app.add_middleware(CrossOrigin, access=access)
-    app.state.gateway = Gateway(network=network, limits=limits, metrics=metrics)
+    app.state.gateway = Gateway(network=network, limits=limits, metrics=metrics, people=people)
     return app
 
 
-def guarded_app(routes: list[Route], access: Access, limits: Limits) -> tuple[Starlette, monitoring.Metrics]:
+def guarded_app(
+    routes: list[Route],
+    access: Access,
+    limits: Limits,
+    personal: Sequence[Route] = (),
+    keys: PersonalKeys | None = None,
+) -> tuple[Starlette, monitoring.Metrics]:
+    """``personal``: the routes that the personal keys in ``keys`` reach."""
     metrics = monitoring.Metrics(frozenset(route.path for route in routes))
     public = frozenset(route.path for route in routes if route.name == dashboard.PUBLIC)
     app = Starlette(
         routes=routes,
         middleware=[
-            Middleware(RequestGuard, access=access, limits=limits, metrics=metrics, public=public),
+            Middleware(
+                RequestGuard, access=access, limits=limits, metrics=metrics, public=public, personal=personal, keys=keys
+            ),
             # Starlette's own error middleware is outermost, where the response to a crash would get neither metrics nor CORS headers.
             Middleware(ServerErrorMiddleware, handler=refuse),
         ],

@@ -12,6 +12,7 @@ from dcnr.errors import (
     DCNRError,
     InvalidData,
     NoCapacity,
+    NotAdmitted,
     NotFound,
     Refused,
     StoreError,
@@ -28,6 +29,7 @@ _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (InvalidData, 400, "invalid_request_error", None),
     (NoCapacity, 429, "rate_limit_error", "rate_limit_exceeded"),
     (Unavailable, 503, "service_unavailable_error", None),
+    (NotAdmitted, 401, "authentication_error", "invalid_api_key"),
     (Refused, 403, "permission_error", None),
     (StoreError, 503, "service_unavailable_error", None),
     (DCNRError, 500, "server_error", None),
@@ -62,6 +64,8 @@ def body(message: str, kind: str, parameter: str | None = None, code: str | None
 def refusal(error: DCNRError) -> JSONResponse:
     status, content = described(error)
     headers = {"Retry-After": str(_RETRY_AFTER_S)} if status in (429, 503) else None
+    if status == 401:
+        headers = {"WWW-Authenticate": "Bearer"}
     return JSONResponse(content, status, headers)
 
 

@@ -7,7 +7,7 @@ import secrets
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from starlette.requests import Request
@@ -19,6 +19,7 @@ from dcnr.errors import DCNRError, UsageError
 from dcnr.gateway.errors import described
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.monitoring import Metrics
+from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
 from dcnr.gateway.responses import CompletionParams, TextChunk, complete, interleave
 from dcnr.gateway.unsupported import refuse_unsupported
@@ -38,11 +39,15 @@ class Gateway:
     network: TextModels
     limits: Limits
     metrics: Metrics
+    people: People | None = None
 
 
 def gateway_of(request: Request) -> Gateway:
+    """The gateway as the request's key sees it."""
     gateway: Gateway = request.app.state.gateway
-    return gateway
+    if gateway.people is None or request.state.caller is None:
+        return gateway
+    return replace(gateway, network=PersonalModels(gateway.network, gateway.people, request.state.caller))
 
 
 async def read_request(request: Request) -> tuple[Fields, TextModel]:
@@ -244,7 +249,7 @@ class _ResponseWriter:
         except DCNRError as error:
             if not sent:
                 raise
-            yield _event(described(error)[1])
+            yield event(described(error)[1])
         else:
             if self._generation.include_usage:
                 yield self._event([], self._usage())
@@ -273,7 +278,7 @@ class _ResponseWriter:
 
     def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None = None) -> bytes:
         asked = {"usage": usage} if self._generation.include_usage else {}
-        return _event(self._object(self._format.chunk_kind, choices) | asked)
+        return event(self._object(self._format.chunk_kind, choices) | asked)
 
     def _usage(self) -> dict[str, Any]:
         prompt = sum(map(len, self._generation.prompts))
@@ -285,7 +290,7 @@ class _ResponseWriter:
         }
 
 
-def _event(value: Mapping[str, Any]) -> bytes:
+def event(value: Mapping[str, Any]) -> bytes:
     """Encodes a server-sent event in ASCII: clients split lines at U+2028 and other characters that JSON allows in strings."""
     return f"data: {json.dumps(value, separators=(',', ':'))}\n\n".encode()
 

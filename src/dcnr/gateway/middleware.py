@@ -8,18 +8,22 @@ import hashlib
 import hmac
 import ipaddress
 from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 from starlette.middleware.cors import CORSMiddleware
 from starlette.responses import JSONResponse, Response
+from starlette.routing import Match, Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dcnr.config import Limits
-from dcnr.errors import NoCapacity
+from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, Refused
 from dcnr.gateway.errors import body, refusal
 from dcnr.gateway.monitoring import HEALTH, Metrics
+from dcnr.gateway.personal_keys import Caller, PersonalKeys
+from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,19 +36,26 @@ class Access:
     """Allowed host names beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
     origins: frozenset[str] = frozenset()
     """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
+    public_url: str = ""
+    """The address at which others reach the gateway, without a trailing slash; '' = not given."""
+
+    def is_same_origin(self, headers: Headers) -> bool:
+        """Whether a request comes from a page of this gateway, or from a program that is no browser."""
+        if "sec-fetch-site" in headers:  # Browsers only send it over HTTPS and to loopback.
+            return headers["sec-fetch-site"] in ("same-origin", "none")
+        own = headers.get("host", "").lower(), urlsplit(self.public_url).netloc
+        return "origin" not in headers or headers["origin"].lower().partition("://")[2] in filter(None, own)
 
     def allows_origin(self, origin: str) -> bool:
         """Whether browsers let pages of this origin read responses (CORS)."""
         return not self.origins.isdisjoint((origin, "*")) or (self.hosts is not None and self._is_here(origin))
 
-    def refusal(self, headers: Headers, *, public: bool = False) -> Response | None:
-        """The response that refuses a request with these headers, or ``None``. ``public``: it needs no key, but must not have a wrong one."""
-        checked = self.keys and (not public or "authorization" in headers)
-        if checked and not self._has_key(headers.get("authorization", "")):
-            message = "expected an API key of this gateway: `Authorization: Bearer KEY`"
-            return JSONResponse(
-                body(message, "authentication_error", None, "invalid_api_key"), 401, {"WWW-Authenticate": "Bearer"}
-            )
+    def refusal(self, headers: Headers, *, public: bool = False, personal: bool = False) -> Response | None:
+        """The response that refuses a request with these headers, or ``None``. ``public``: it needs no key, but must not have a wrong one.
+        ``personal``: it has a personal key, which the caller checks."""
+        checked = self.keys and not personal and (not public or "authorization" in headers)
+        if checked and not self.has_key(_bearer(headers)):
+            return refusal(NotAdmitted("expected an API key of this gateway: `Authorization: Bearer KEY`"))
         host, origin = headers.get("host", ""), headers.get("origin")
         if self.hosts is None:
             return None
@@ -53,12 +64,11 @@ class Access:
             return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
         return None if origin is None or self.allows_origin(origin) else _origin_refusal(origin)
 
-    def _has_key(self, authorization: str) -> bool:
-        scheme, _, content = authorization.partition(" ")
+    def has_key(self, given: str) -> bool:
         # Hashes have the same length, and every key is compared, so the timing reveals nothing.
-        digest = hashlib.sha256(content.strip().encode()).digest()
+        digest = hashlib.sha256(given.encode()).digest()
         equal = [hmac.compare_digest(digest, hashlib.sha256(key.encode()).digest()) for key in self.keys]
-        return scheme.lower() == "bearer" and any(equal)
+        return any(equal)
 
     def _is_here(self, url: str) -> bool:
         assert self.hosts is not None
@@ -67,6 +77,12 @@ class Access:
             return name in self.hosts or name == "localhost" or ipaddress.ip_address(name).is_loopback
         except ValueError:
             return False
+
+
+def _bearer(headers: Headers) -> str:
+    """The request's API key; '' = it has none."""
+    scheme, _, content = headers.get("authorization", "").partition(" ")
+    return content.strip() if scheme.lower() == "bearer" else ""
 
 
 def _origin_refusal(origin: str) -> Response:
@@ -102,9 +118,21 @@ class RequestGuard:
     """Middleware that checks access and limits, reads a request's body, and runs the application until the client disconnects."""
 
     def __init__(
-        self, app: ASGIApp, *, access: Access, limits: Limits, metrics: Metrics, public: frozenset[str]
+        self,
+        app: ASGIApp,
+        *,
+        access: Access,
+        limits: Limits,
+        metrics: Metrics,
+        public: frozenset[str],
+        personal: Sequence[Route] = (),
+        keys: PersonalKeys | None = None,
     ) -> None:
-        """``public``: paths that need no key. ``request.state.keyed`` tells them whether everything may be shown."""
+        """``public``: paths that need no key. ``personal``: the other routes that personal keys reach, which ``keys`` knows.
+
+        Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), and ``same_origin``.
+        """
+        self._personal, self._keys = personal, keys
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
         self._open: Counter[bool] = Counter()
         """Number of open HTTP requests, by whether they are authorized. Each kind has its own limit, so visitors cannot crowd out members."""
@@ -113,16 +141,21 @@ class RequestGuard:
         if scope["type"] != "http" or scope["path"] == HEALTH:
             await self._app(scope, receive, send)
             return
-        response = _TrackedSend(send, self._limits.client_patience_s)
+        admission = contextlib.ExitStack()
+        response = _TrackedSend(send, self._limits.client_patience_s, admission.close)
         headers = Headers(scope=scope)
-        refused = self._access.refusal(headers, public=scope["path"] in self._public)
+        try:
+            refused, caller = await self._authorize(scope, headers, admission)
+        except DCNRError as error:
+            refused, caller = refusal(error), None
         keyed = refused is None and (not self._access.keys or "authorization" in headers)
         self._open[keyed] += 1
         self._metrics.open.inc()
         try:
             refused = refused or self._over_limit(headers, keyed)
             if refused is None:
-                scope["state"] = {"keyed": keyed}
+                same_origin = self._access.is_same_origin(headers)
+                scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 # Otherwise visitors could fill all slots with bodies that never arrive.
                 content = await self._read(receive) if keyed else b""
                 if content is None:
@@ -133,10 +166,27 @@ class RequestGuard:
                 refused = content
             await refused(scope, receive, response)
         finally:
+            admission.close()
             self._open[keyed] -= 1
             self._metrics.open.dec()
             path = self._metrics.known(scope["path"])
             self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
+
+    async def _authorize(
+        self, scope: Scope, headers: Headers, admission: contextlib.ExitStack
+    ) -> tuple[Response | None, Caller | None]:
+        """Returns the request's refusal, or its person, for whom it stays open until ``admission`` closes. Raises :class:`DCNRError`."""
+        key, public = _bearer(headers), scope["path"] in self._public
+        keys = self._keys if key.startswith(KEY_PREFIX) and not self._access.has_key(key) else None
+        refused = self._access.refusal(headers, public=public, personal=keys is not None)
+        if refused is not None or keys is None:
+            return refused, None
+        if (caller := await keys.authenticate(key)) is None:
+            raise NotAdmitted(UNKNOWN_KEY)
+        admission.enter_context(keys.admitted(caller))
+        if not public and all(route.matches(scope)[0] is Match.NONE for route in self._personal):
+            raise Refused(f"a personal key does not reach {scope['path'][:100]!r}")
+        return None, caller
 
     def _over_limit(self, headers: Headers, keyed: bool) -> Response | None:
         most = self._limits.http_requests if keyed else self._limits.http_visitor_requests
@@ -204,8 +254,9 @@ class _Stalled(Exception):
 class _TrackedSend:
     """An ASGI ``send`` that records the response's status and completion, with a deadline of ``patience_s`` for each message."""
 
-    def __init__(self, send: Send, patience_s: float) -> None:
-        self._send, self._patience_s = send, patience_s
+    def __init__(self, send: Send, patience_s: float, on_complete: Callable[[], None]) -> None:
+        """``on_complete`` is called when the response is sent, before the client can send its next request."""
+        self._send, self._patience_s, self._on_complete = send, patience_s, on_complete
         self.status = 0
         """The response's HTTP status; 0 = none was sent."""
         self.complete = False
@@ -220,3 +271,5 @@ class _TrackedSend:
                 await self._send(message)
         except TimeoutError as error:
             raise _Stalled from error
+        if self.complete:
+            self._on_complete()

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from dcnr.inference import detokenizer
 from dcnr.inference.outputs import TokenChunk
+from dcnr.people.examples import RatedExample
+from dcnr.protocol.base import Message
 from dcnr.protocol.inference import Sampling
+
+Reply = TypeVar("Reply", bound=Message)
+ReadExamples = Callable[[str, bytes], tuple[list[RatedExample], dict[str, str]]]
+"""Reads an uploaded file, given its name and content. Returns its examples, and by heading how it was read. It blocks."""
 
 
 class Tokenizer(detokenizer.Tokenizer, Protocol):
@@ -29,6 +35,20 @@ class Prompt:
     """Stop strings that keep the model from writing the user's next message."""
     continued: bool = False
     """Whether the completion continues the last message instead of beginning a new one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServingState:
+    """Whether PNodes are ready to serve a model."""
+
+    name: str = ""
+    """Name of the release; '' = the weights are a session's."""
+    replicas: int = 1
+    """Number of replicas that are ready."""
+    progress: float = 0.0
+    """Share of the weights that the fastest loading replica has."""
+    reason: str = ""
+    """Why no replica is ready or loading."""
 
 
 class TextModel(Protocol):
@@ -67,6 +87,9 @@ class TextModel(Protocol):
         """The tokens that end a text or a message."""
         ...
 
+    @property
+    def serving(self) -> ServingState: ...
+
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
         """Renders and tokenizes a conversation. ``variables``: further inputs of the chat template. Raises
         :class:`~dcnr.errors.UsageError`."""
@@ -83,6 +106,7 @@ class TextModel(Protocol):
         logprobs: int,
         prompt_logprobs: bool,
         min_tokens: int,
+        cache_salt: str = "",
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
         ...
@@ -116,6 +140,14 @@ class NetworkState(LiveState, Protocol):
     async def datasets(self) -> Sequence[Mapping[str, Any]]: ...
 
     async def samples(self, dataset: str) -> Mapping[str, Any]: ...
+
+
+class PeopleCalls(Protocol):
+    """A client for the requests of :mod:`dcnr.protocol.people`. Both methods raise the orchestrator's refusal."""
+
+    async def expect(self, message: Message, kind: type[Reply]) -> Reply: ...
+
+    async def document(self, message: Message) -> dict[str, Any]: ...
 
 
 class TextModels(Protocol):

@@ -136,7 +136,7 @@ async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator
 
 
 async def interleave(
-    streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float
+    streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float | None
 ) -> AsyncGenerator[tuple[int, TextChunk]]:
     """Yields the chunks of all streams with their indexes, and a keepalive after ``silence_s``. If one stream fails, all are closed."""
     pending = {asyncio.ensure_future(anext(each, None)): number for number, each in enumerate(streams)}

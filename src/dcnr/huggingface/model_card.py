@@ -1,4 +1,4 @@
-"""Writes the model card (``README.md``) of an export: base model, license, training data and recipe."""
+"""Writes the model card (``README.md``) of an export: base model, license, training data, recipe, contributors and vote."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import yaml
 
 from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
+from dcnr.people.provenance import contributions
 from dcnr.session.recipe import NOT_REPEATABLE
 from dcnr.session.release import Release, is_mixed
 
@@ -34,6 +35,8 @@ class Provenance:
     lora: LoRA | None = None
     base: Release | None = None
     """The release to which the adapter ``lora`` applies."""
+    history: Mapping[str, Any] = field(default_factory=dict)
+    """The release's contributors, audits, validation losses and vote, for :func:`~dcnr.people.provenance.contributions`."""
 
 
 def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
@@ -61,6 +64,7 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         facts["Steps trained"] = _code(origin["step"])
     if is_mixed(origin):
         facts["Exactness"] = NOT_REPEATABLE
+    facts |= contributions(provenance.history, _code)
 
     front: dict[str, Any] = {"library_name": library, "pipeline_tag": "text-generation", **_licence_fields(licence)}
     # An adapter only fits the exact weights of its base.

@@ -6,7 +6,7 @@ import asyncio
 import json
 import os
 import tempfile
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
-from dcnr.client.ports import ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
+from dcnr.client.ports import ChatSplits, ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
 from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import InvalidData, UsageError
@@ -26,13 +26,14 @@ from dcnr.model.builder import Graph
 from dcnr.model.io.yaml_file import load_network
 from dcnr.protocol.messages import Answered, Ask, GetStatus, RowsRef, Status
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.session.dataset import Manifest, tokenizer_key
+from dcnr.session.dataset import VALIDATION_SPLIT, Manifest, tokenizer_key
 from dcnr.system.home import community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.transport import PlainChannels
 
 if TYPE_CHECKING:
+    from dcnr.data.chat.records import Conversation
     from dcnr.data.remote.files import Files
     from dcnr.data.tables.series import TableOptions
     from dcnr.transport.grpc.credentials import Security
@@ -129,6 +130,8 @@ def _prepare(
     from dcnr.data.tables.series import TableOptions
     from dcnr.roles.process import open_sources
 
+    if isinstance(source, ChatSplits):
+        return _prepare_splits(source, reading, progress)
     choice = _table_options(reading)
     if isinstance(source, Mapping):
         if reading.dtypes:
@@ -168,7 +171,7 @@ def _prepare_plain(
     from dcnr.data.tables.prepare import prepare_tables
     from dcnr.data.tables.series import TableOptions
     from dcnr.dataservice.file_kinds import is_table
-    from dcnr.dataservice.preparation import VALIDATION_SPLIT, with_validation
+    from dcnr.dataservice.preparation import with_validation
 
     choice, name = _table_options(reading), reading.name
     options = replace(choice, named=reading.named, labels=reading.labels)
@@ -223,25 +226,52 @@ def _as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
 def _prepare_chats(
     files: Sequence[Path], paths: Files, columns: Mapping[str, str], reading: ReadOptions, progress: Progress
 ) -> PreparedDataset:
-    from dcnr.data.chat.prepare import prepare_chats
     from dcnr.data.chat.records import read_conversations
     from dcnr.data.text import data_files
 
     notes: dict[str, str] = {}
     read = partial(read_conversations, columns=columns, invalid_utf8=reading.invalid_utf8, notes=notes)
-    prepared = prepare_chats(
-        read(files),
+    validation = read(data_files(paths.validation)) if paths.validation else None
+    return _split_by_names(_tokenized(read(files), validation, reading, progress, notes), paths)
+
+
+def _prepare_splits(splits: ChatSplits, reading: ReadOptions, progress: Progress) -> PreparedDataset:
+    """Prepares people's examples. Those that the chat template refuses are left out, because only their authors could remove them."""
+    from dcnr.data.chat.records import Conversation
+
+    if not reading.tokenizer_data:
+        raise UsageError("the community's examples are for a chat model: train a release, such as `current`")
+    train, validation = (
+        (Conversation(tuple(map(dict, messages)), where) for where, messages in split.items())
+        for split in (splits.train, splits.validation)
+    )
+    return _tokenized(train, validation, replace(reading, name=splits.name), progress, {}, strict=False)
+
+
+def _tokenized(
+    train: Iterable[Conversation],
+    validation: Iterable[Conversation] | None,
+    reading: ReadOptions,
+    progress: Progress,
+    notes: Mapping[str, str],
+    *,
+    strict: bool = True,
+) -> PreparedDataset:
+    from dcnr.data.chat.prepare import prepare_chats
+
+    return prepare_chats(
+        train,
         name=reading.name,
         tokenizer_data=reading.tokenizer_data,
         release=reading.release,
         context=reading.context,
         positions=reading.positions,
         split=reading.split,
-        validation=read(data_files(paths.validation)) if paths.validation else None,
+        validation=validation,
         notes=notes,
         progress=progress,
+        strict=strict,
     )
-    return _split_by_names(prepared, paths)
 
 
 def _split_by_names(prepared: PreparedDataset, files: Files) -> PreparedDataset:

@@ -4,18 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import signal
 import socket
+import ssl
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
+from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
 from dcnr.roles.process import host_of, is_loopback, process_in, supervised
-from dcnr.roles.web import address_of, listening, server_of
+from dcnr.roles.web import address_of, listening, reachable_url, server_of
 
 if TYPE_CHECKING:
+    from dcnr.client.requests import Requests
     from dcnr.gateway.middleware import Access
+    from dcnr.people.examples import RatedExample
+
+logger = logging.getLogger(__name__)
+
+_ANNOUNCE_WAIT_S = 1.0
+"""Time for which a starting gateway waits until the network has its address, so that a link that is printed right afterwards names it."""
 
 
 def run_gateway(
@@ -27,13 +38,15 @@ def run_gateway(
     hosts: Iterable[str] = (),
     origins: Iterable[str] = (),
     precision: str = "",
+    public_url: str = "",
+    tls: ssl.SSLContext | None = None,
     ready: Callable[[str], None] = lambda address: None,
 ) -> None:
     """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
 
     ``keys``: API keys, of which every request needs one; () = none does. ``hosts``: further host names that clients may use if ``listen``
-    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``. ``ready``
-    is called with the address, unless this is a child of `dcnr up`.
+    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``.
+    ``public_url``: the address in personal links. ``tls``: serve HTTPS with this certificate. ``ready`` is called with the address, unless this is a child of `dcnr up`.
     """
     from dcnr.gateway.middleware import Access
 
@@ -49,16 +62,25 @@ def run_gateway(
             else:
                 ready(address)
 
-        allowed = frozenset(name.lower() for name in hosts) if is_loopback(host) else None
-        access = Access(keys=keys, hosts=allowed, origins=frozenset(origins))
-        asyncio.run(_serve(network, listener, access, precision, announce))
+        names = (*hosts, *filter(None, [urlsplit(public_url).hostname]))
+        allowed = frozenset(name.lower() for name in names) if is_loopback(host) else None
+        access = Access(keys=keys, hosts=allowed, origins=frozenset(origins), public_url=public_url)
+        url = public_url or reachable_url("https" if tls else "http", address)
+        asyncio.run(_serve(network, listener, access, precision, url, tls, announce))
 
 
 async def _serve(
-    network: str, listener: socket.socket, access: Access, precision: str, ready: Callable[[], None]
+    network: str,
+    listener: socket.socket,
+    access: Access,
+    precision: str,
+    url: str,
+    tls: ssl.SSLContext | None,
+    ready: Callable[[], None],
 ) -> None:
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application
+    from dcnr.gateway.personal_models import People
     from dcnr.inference.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
@@ -67,9 +89,10 @@ async def _serve(
         connect_async(network) as client,
         ChatTemplates() as templates,
         TextModels(client, templates, precision) as models,
-        DashboardFeed(client) as watch,
+        DashboardFeed(client, access.public_url) as watch,
     ):
-        server = server_of(application(models, access, watched=watch))
+        people = People(client, _read_examples, client.limits)
+        server = server_of(application(models, access, watched=watch, people=people), tls=tls)
 
         def end(number: int) -> None:
             watch.end()  # Dashboards would stay connected for ever.
@@ -77,5 +100,32 @@ async def _serve(
 
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, end, number)
+        announcing = asyncio.create_task(_announce(client, url, public=bool(access.public_url)))
+        await asyncio.wait({announcing}, timeout=_ANNOUNCE_WAIT_S)
         ready()  # Connections wait until the server accepts them.
-        await server.serve(sockets=[listener])
+        try:
+            await server.serve(sockets=[listener])
+        finally:
+            announcing.cancel()
+            await asyncio.wait({announcing})
+
+
+async def _announce(client: Requests, url: str, *, public: bool) -> None:
+    """Tells the network the address for personal links, as soon as an orchestrator answers."""
+    from dcnr.protocol import messages as m
+
+    while True:
+        try:
+            await client.expect(m.AnnounceGateway(url=url, public=public), m.PersonList)
+        except (Unavailable, StoreUnavailable):
+            await asyncio.sleep(client.limits.redial_most_s)
+            continue
+        except DCNRError as error:  # Only producers may, and older orchestrators have no people.
+            logger.info("personal links will not name this gateway: %s", error)
+        return
+
+
+def _read_examples(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
+    from dcnr.data.chat.uploads import read_upload  # It loads the readers of all kinds of tables.
+
+    return read_upload(name, content)

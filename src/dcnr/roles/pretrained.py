@@ -63,7 +63,9 @@ def save_pretrained(
     from dcnr.huggingface.model_card import Provenance
 
     details: dict[str, Any] = {
-        "provenance": Provenance(name=weights.name, origin=weights.origin, lora=weights.lora, base=weights.base),
+        "provenance": Provenance(
+            name=weights.name, origin=weights.origin, lora=weights.lora, base=weights.base, history=weights.provenance()
+        ),
         "tokenizer": weights.tokenizer,
         "chat_template": weights.chat_template,
         "generation": weights.generation,

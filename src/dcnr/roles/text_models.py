@@ -16,7 +16,7 @@ from dcnr.client.replicas import Model, analysed, expected_context
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
-from dcnr.gateway.ports import Listed, Prompt
+from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.inference.outputs import TokenChunk
@@ -74,6 +74,7 @@ class UncachedGenerator:
         logprobs: int,
         prompt_logprobs: bool,
         min_tokens: int,
+        cache_salt: str = "",
     ) -> AsyncGenerator[TokenChunk]:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
         if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens:
@@ -112,6 +113,18 @@ class TextModel(ChatFormat):
         name = self.named.get("bos_token")
         named = (token for token, content in self.tokenizer.added.items() if content == name)
         return next(iter((*self.tokenizer.prefix, *named)), self.tokenizer.separator)
+
+    @property
+    def serving(self) -> ServingState:
+        if isinstance(self.generator, UncachedGenerator):
+            return ServingState()
+        replicas, model = self.generator.answers.replicas, self.generator.model
+        return ServingState(
+            name="" if model.session or model.release is None else model.release.name,
+            replicas=len(replicas.ready),
+            progress=max((replica.progress for replica in replicas.loading), default=0.0),
+            reason=replicas.reason,
+        )
 
     @property
     def advice(self) -> str:
@@ -219,7 +232,8 @@ class TextModels:
             await answers.close()
 
     async def _uncached_model(self, name: str) -> TextModel:
-        info = await self._client.trained(name)
+        # A session may be called current, too.
+        info = await (self._client.release if name == CURRENT else self._client.trained)(name)
         if isinstance(info, ReleaseInfo):
             reads, target, step = info.release.reads, info.id, 0
         else:

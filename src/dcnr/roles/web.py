@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import ssl
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import AddressInUse, Unavailable
+from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.membership.reachability import join_address
-from dcnr.roles.process import host_of
+from dcnr.roles.process import host_of, is_loopback
 
 if TYPE_CHECKING:
     import uvicorn
@@ -37,12 +39,42 @@ def listening(address: str) -> Iterator[socket.socket]:
         yield listener
 
 
+def reachable_url(scheme: str, address: str) -> str:
+    """The URL at which others probably reach a listener. A wildcard host is replaced by this machine's address in its local network."""
+    import psutil
+
+    host, port = host_of(address), int(address.rpartition(":")[2])
+    if host in ("0.0.0.0", "::"):
+        places = (place for interface in psutil.net_if_addrs().values() for place in interface)
+        own = (place.address for place in places if place.family == socket.AF_INET)
+        host = next((one for one in own if not is_loopback(one)), "127.0.0.1")
+    return f"{scheme}://{join_address(host, port)}"
+
+
 def address_of(listen: str, listener: socket.socket) -> str:
     """The listener's address, with the port that the system has chosen."""
     return join_address(host_of(listen), listener.getsockname()[1])
 
 
-def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
+def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
+    """Loads a certificate chain and its private key, by default from the same PEM file. Raises :class:`UsageError`."""
+
+    def no_password() -> str:
+        raise UsageError(f"{key or certificate}: the private key is encrypted, expected one without a passphrase")
+
+    for path in (certificate, key):
+        if path is not None and not path.is_file():
+            raise UsageError(f"file not found: {path}")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    try:
+        context.load_cert_chain(certificate, key, no_password)
+    except ssl.SSLError as error:
+        where = "that file, or in --tls-key FILE" if key is None else key
+        raise UsageError(f"expected a PEM certificate in {certificate}, and its private key in {where}") from error
+    return context
+
+
+def server_of(app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | None = None) -> uvicorn.Server:
     """The web server for an application. It leaves signals to the caller."""
     import uvicorn
 
@@ -54,7 +86,7 @@ def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
             """Leaves signals alone. uvicorn would raise them again at the end, and the process would not shut down in order."""
             yield
 
-    return Server(
+    server = Server(
         uvicorn.Config(
             app,
             http=bounded_protocol(limits),
@@ -67,3 +99,6 @@ def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
             timeout_graceful_shutdown=int(limits.http_leave_s),
         )
     )
+    server.config.load()
+    server.config.ssl = tls
+    return server

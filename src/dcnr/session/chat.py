@@ -6,11 +6,15 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby, islice
 
-from dcnr.session.dataset import IGNORED_TARGET, Manifest
+from dcnr.session.dataset import IGNORED_TARGET, VALIDATION_SPLIT, Manifest
 
 SHOWN_ANSWERS = 3
 SHOWN_CHARACTERS = 400
 """Longest prompt or answer that a summary shows in full."""
+HELD_OUT_LEAST, HELD_OUT_MOST = 3, 500
+"""Bounds of the default validation split, in examples: enough to show some answers, and few enough to evaluate often."""
+HELD_OUT_FROM = 20
+"""Number of examples from which ``HELD_OUT_LEAST`` applies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +50,11 @@ class Example:
             if trained:
                 yield start, end
             start = end
+
+
+def default_held_out(count: int) -> int:
+    """The default size of the validation split of ``count`` chat examples."""
+    return min(max(round(VALIDATION_SPLIT * count), HELD_OUT_LEAST * (count >= HELD_OUT_FROM)), HELD_OUT_MOST)
 
 
 def counts(manifest: Manifest) -> dict[str, str]:

@@ -32,6 +32,8 @@ ITEM_BYTES = {"uint16": 2, "uint32": 4, "int64": 8, "float32": 4, "float64": 8}
 """Stored element types, all little endian, with their size."""
 TEXT_DTYPES = ("uint16", "uint32")
 COLUMN_DTYPES = ("int64", "float32", "float64")
+VALIDATION_SPLIT = 0.05
+"""Default share of held-out data for files."""
 IGNORED_TARGET = -100
 """Targets with this value are ignored."""
 IGNORED_BYTES = 4

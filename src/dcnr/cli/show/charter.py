@@ -29,7 +29,7 @@ WIDTH = 15
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    return dict(json.loads(charter.to_bytes()))
+    return {"approvals": charter.approvals, "vote": charter.vote, **json.loads(charter.to_bytes())}
 
 
 def print_charter(draft: Draft) -> None:
@@ -62,6 +62,8 @@ def _settings(charter: Charter) -> dict[str, str]:
         "name": charter.name,
         "joining": "open to everybody" if charter.open else "by invite",
         "limits": ", ".join(f"{name}={limit}" for name, limit in sorted(charter.limits.items())) or "none",
+        "approvals": f"{charter.approvals} for each submitted example",
+        "promotion": "after winning a vote" if charter.vote else "without a vote",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",
         "protocol": f"version {charter.protocol_min} or later",
         "test network": "yes, PNodes may give wrong results on purpose" if charter.test else "no",

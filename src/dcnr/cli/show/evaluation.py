@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from itertools import count
 from shlex import quote
 from typing import TYPE_CHECKING
@@ -12,7 +13,7 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import DCNRError
 from dcnr.session.dataset import Manifest
 from dcnr.session.record import Record
-from dcnr.session.release import release_in
+from dcnr.session.release import CURRENT, release_in
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -86,6 +87,9 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         unique = sum(other.name == info.name for other in net.sessions()) == 1
     except (DCNRError, KeyboardInterrupt):
         return
+    voters = False
+    with suppress(DCNRError):  # Older orchestrators have no people.
+        voters = bool(net.people()) and net.named_release(CURRENT) is not None
     name, where = info.name or run.id[:12], f" --network {quote(network)}" if network else ""
     try:
         _compare(net, base, run.id, record)
@@ -93,8 +97,9 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         warn(f"no comparison with the base: {'interrupted' if isinstance(error, KeyboardInterrupt) else error}")
     release = next(free for number in count(1) if (free := f"{name}-v{number}") not in taken)
     say("")
-    say(f"next: dcnr model promote {quote(name) if unique else run.id[:12]} --name {quote(release)}{where}")
-    say(f"      dcnr chat{where}")
+    source = f"{quote(name) if unique else run.id[:12]} --name {quote(release)}{where}"
+    say(f"next: dcnr {'vote open' if voters else 'model promote'} {source}")
+    say(f"      dcnr {'vote show' if voters else 'chat'}{where}")
 
 
 def _compare(net: Client, base: str, session: str, record: Record) -> None:

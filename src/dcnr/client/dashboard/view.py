@@ -17,6 +17,8 @@ from dcnr.session.events import REQUESTED, parse
 from dcnr.session.recipe import NOT_REPEATABLE
 from dcnr.session.release import CURRENT, ReleaseInfo, is_mixed, release_in
 
+_UNLISTED = ("recipe", "base_id", "base_name", "base_hub", "base_revision", "examples")
+"""Parts of a release's origin that only the page of its provenance shows."""
 PRESENT = ("working", "waiting", "silent")
 """States in which a PNode counts toward the dashboard's totals of machines, threads and memory."""
 
@@ -157,6 +159,6 @@ def _release(info: ReleaseInfo) -> dict[str, Any]:
         "added_unix_s": info.added_unix_s,
         "current": info.current,
         "licence": release.licence,
-        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items())
+        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items() if key not in _UNLISTED)
         + f"; {NOT_REPEATABLE}" * is_mixed(release.origin),
     }

@@ -32,7 +32,8 @@ PUBLIC = ("totals", "unix_s")
 class DashboardFeed:
     """Polls the network and streams the dashboard's state to all viewers. Use it as an asynchronous context manager."""
 
-    def __init__(self, client: Requests) -> None:
+    def __init__(self, client: Requests, public_url: str = "") -> None:
+        self._fixed = {"public_url": public_url} if public_url else {}
         self._client, self._limits = client, client.limits
         self._state: Mapping[str, Any] = {}
         self._changed = asyncio.Event()
@@ -72,7 +73,7 @@ class DashboardFeed:
             while not self._ended and not watching.done():
                 changed, state = self._changed, self._state
                 if state and keyed:
-                    yield {"keyed": True, **state}
+                    yield {"keyed": True, **self._fixed, **state}
                 elif state:
                     away = {"away": "No orchestrator answers."} if "away" in state else {}
                     yield {"keyed": False, **{name: state[name] for name in PUBLIC if name in state}, **away}

@@ -36,6 +36,8 @@ class Tokenized:
     examples: list[Example] = field(default_factory=list)
     length: int = 0
     """Positions that the longest example takes; only a lower bound if the conversation is far too long."""
+    refused: bool = False
+    """Whether the chat template has refused the conversation, which then has no examples."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +51,9 @@ class _Turn:
 class ChatTokenizer:
     """Tokenizes conversations for one model. Those with an example of more than ``limit`` positions get no examples."""
 
-    def __init__(self, chat: ChatFormat, templates: ChatTemplates, limit: int) -> None:
-        self._chat, self._templates, self._limit = chat, templates, limit
+    def __init__(self, chat: ChatFormat, templates: ChatTemplates, limit: int, *, strict: bool = True) -> None:
+        """``strict``: a conversation that the template refuses is an error; otherwise it is only marked."""
+        self._chat, self._templates, self._limit, self._strict = chat, templates, limit, strict
         self._named = chat.named
         # One time for all, or a template that writes the date could render a prompt and its answer differently.
         self._unix_s = time.time()
@@ -76,7 +79,7 @@ class ChatTokenizer:
             for turn, example in (*await self._examples(earlier), *lasts):
                 _append(turn.owner.examples, example)
             for one in batch:
-                if one.length > self._limit:
+                if one.length > self._limit or one.refused:
                     one.examples.clear()
                 yield one
 
@@ -109,8 +112,12 @@ class ChatTokenizer:
         wholes = tokenizer.encode_prompts([prompt + answer.rstrip() for prompt, answer in texts], begins=False)
         examples = []
         for turn, (_, text), prompt, before, whole in zip(turns, texts, prompts, bare, wholes, strict=True):
-            if not prompt:
-                raise InvalidData(f"{turn.owner.conversation.where}: the prompt is empty, expected a question")
+            if not text.strip():
+                self._refuse(turn, "the model's chat template does not write this answer")
+            elif not prompt:
+                self._refuse(turn, "the prompt is empty, expected a question")
+            if turn.owner.refused:
+                continue
             # Tokenized together, the end of the prompt and the beginning of the answer may merge, which they cannot in serving.
             apart = whole[: len(before)] == before
             answer = whole[len(before) :] if apart else tokenizer.encode_continuation(text.rstrip())
@@ -140,9 +147,14 @@ class ChatTokenizer:
         texts = []
         for number, text in enumerate(await self._templates.render_all(self._chat.chat_template, inputs, self._unix_s)):
             if isinstance(text, UsageError):
-                raise _refused(turns[number // 2].owner.conversation, text)
-            texts.append(text)
+                self._refuse(turns[number // 2], _refusal(turns[number // 2].owner.conversation, text))
+            texts.append(text if isinstance(text, str) else "")
         return list(zip(texts[::2], texts[1::2], strict=True))
+
+    def _refuse(self, turn: _Turn, reason: str) -> None:
+        if self._strict:
+            raise InvalidData(f"{turn.owner.conversation.where}: {reason}")
+        turn.owner.refused = True
 
 
 def _added(turn: _Turn, prompt: str, whole: str) -> str:
@@ -152,8 +164,6 @@ def _added(turn: _Turn, prompt: str, whole: str) -> str:
     else:  # The generation prompt is not what the template writes before a finished answer.
         _, content, after = whole.rpartition(turn.messages[-1]["content"].strip())
         added = content and content + after
-    if not added.strip():
-        raise InvalidData(f"{turn.owner.conversation.where}: the model's chat template does not write this answer")
     return added
 
 
@@ -168,9 +178,7 @@ def _append(examples: list[Example], new: Example) -> None:
     examples.append(new)
 
 
-def _refused(conversation: Conversation, error: UsageError) -> InvalidData:
+def _refusal(conversation: Conversation, error: UsageError) -> str:
     system = "system" in str(error).lower() and any(one["role"] == "system" for one in conversation.messages)
     remedy = "Move the system message's text into the first question" if system else "Correct or remove the record"
-    return InvalidData(
-        f"{conversation.where}: the model's chat template refuses this conversation, as it would in a chat: {str(error)!r}. {remedy}"
-    )
+    return f"the model's chat template refuses this conversation, as it would in a chat: {str(error)!r}. {remedy}"

@@ -18,12 +18,12 @@ from dcnr.data.chat.examples import ChatTokenizer, Tokenized
 from dcnr.data.chat.records import Conversation
 from dcnr.data.text.token_files import StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import load_tokenizer
-from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
+from dcnr.dataservice.preparation import PreparedDataset, check_split
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
-from dcnr.session.chat import Example, counts, preview
+from dcnr.session.chat import HELD_OUT_MOST, Example, counts, default_held_out, preview
 from dcnr.session.dataset import (
     IGNORED_TARGET,
     ChatCounts,
@@ -40,10 +40,6 @@ from dcnr.session.dataset import (
 from dcnr.session.release import Release
 
 SHARD_BYTES = 4 << 20
-HELD_OUT_LEAST, HELD_OUT_MOST = 3, 500
-"""Bounds of the default validation split, in examples: enough to show some answers, and few enough to evaluate often."""
-HELD_OUT_FROM = 20
-"""Number of examples from which ``HELD_OUT_LEAST`` applies."""
 SHOWN_PLACES = 3
 """Number of left-out conversations whose place is named, for each reason."""
 
@@ -81,13 +77,15 @@ class _Spool:
         self.hashes = array("Q")
         """Hash of each example's conversation."""
         self.conversations = self.needed = 0
-        self.too_long, self.unanswered = _LeftOut(), _LeftOut()
+        self.too_long, self.unanswered, self.refused = _LeftOut(), _LeftOut(), _LeftOut()
 
     def add(self, tokenized: Tokenized) -> None:
         conversation = tokenized.conversation
         self.conversations += 1
         self.needed = max(self.needed, tokenized.length)
-        if not tokenized.examples:
+        if tokenized.refused:
+            self.refused.add(conversation.where)
+        elif not tokenized.examples:
             (self.too_long if tokenized.answers else self.unanswered).add(conversation.where)
         text = json.dumps([(message["role"], message["content"]) for message in conversation.messages])
         for example in tokenized.examples:
@@ -122,12 +120,13 @@ def prepare_chats(
     validation: Iterable[Conversation] | None = None,
     notes: Mapping[str, str] | None = None,
     progress: Progress = lambda *_: None,
+    strict: bool = True,
 ) -> PreparedDataset:
     """Makes a dataset with the ``tokenizer.json`` in ``tokenizer_data`` and the chat template of ``release``, or the plain one.
 
     Conversations without an answer, or with an example of more than ``context`` tokens, are left out; ``positions`` is the highest
     ``context`` that the model allows. ``split``: share of held-out examples if there is no ``validation``; ``None`` = the default. ``notes``:
-    for the user. Raises :class:`InvalidData` if nothing is left.
+    for the user. Without ``strict``, conversations that the template refuses are left out too. Raises :class:`InvalidData` if nothing is left.
     """
     check_split(split or 0.0)
     chat = ChatFormat(tokenizer=load_tokenizer(tokenizer_data), release=release)
@@ -137,7 +136,7 @@ def prepare_chats(
         """Fills the spool, and returns the number of examples before those of ``validation``."""
         ends, done = [], 0
         async with ChatTemplates() as templates:
-            tokenizer = ChatTokenizer(chat, templates, context)
+            tokenizer = ChatTokenizer(chat, templates, context, strict=strict)
             for part in (conversations, validation or ()):
                 async for tokenized in tokenizer.tokenized(part):
                     spool.add(tokenized)
@@ -212,10 +211,7 @@ def held_out(hashes: NDArray[np.uint64], split: float | None) -> NDArray[np.bool
     """Returns the validation mask of examples, given the hashes of their conversations. The lowest hashes are held out, so the turns of one
     conversation and its duplicates stay together. Some example is always left for training."""
     count = len(hashes)
-    if split is None:
-        wanted = min(max(round(VALIDATION_SPLIT * count), HELD_OUT_LEAST * (count >= HELD_OUT_FROM)), HELD_OUT_MOST)
-    else:
-        wanted = max(round(split * count), split > 0)
+    wanted = default_held_out(count) if split is None else max(round(split * count), split > 0)
     values, sizes = np.unique(hashes, return_counts=True)
     # A conversation that is repeated very often would be most of the validation split.
     most = min(2 * wanted + sizes.min(), count - 1, HELD_OUT_MOST if split is None else count)
@@ -239,4 +235,6 @@ def _left_out(spool: _Spool, context: int, positions: int | None) -> dict[str, s
         )
     if spool.unanswered.count:
         notes["no answer"] = f"{spool.unanswered}. Add their answers to train on them"
+    if spool.refused.count:
+        notes["refused by the chat template"] = str(spool.refused)
     return notes

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Generator, Mapping, MutableMapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -53,7 +53,7 @@ def read_conversations(
     *,
     invalid_utf8: str = "refuse",
     notes: MutableMapping[str, str] | None = None,
-) -> Iterator[Conversation]:
+) -> Generator[Conversation]:
     """Yields the examples of files in order, also those without an answer. Only one record, of at most 16 MiB, is in memory.
 
     ``columns`` maps ``messages``, ``prompt``, ``completion``, ``system``, ``input`` or ``history`` to the files' names for them.

@@ -21,11 +21,11 @@ from dcnr.data.text.splitting import CorpusScan, HoldOut, survey
 from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import BYTE_TOKENS, Tokenizer, Unsuitable, byte_tokenizer, load_tokenizer, train_tokenizer
 from dcnr.data.text.unreadable import all_unreadable, readable
-from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
+from dcnr.dataservice.preparation import PreparedDataset, check_split
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import Sha256
 from dcnr.inference.special_tokens import document_separator
-from dcnr.session.dataset import Column, Manifest, Split, TokenizerRef, tokenizer_key
+from dcnr.session.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, tokenizer_key
 
 TRAINING_BYTES = 2_000_000
 TRAINING_BYTES_PER_TOKEN = 500

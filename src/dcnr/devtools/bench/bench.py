@@ -33,6 +33,7 @@ BENCHMARKS = {
     "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
     "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
+    "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
 WITH_LORA = {

@@ -1,23 +1,61 @@
 // The connection to the server: requests with the key, server-sent events, and the state that they keep current.
-import { useEffect, useState } from "./vendor/htm-preact.js";
+import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
 const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
+const RETRIES = 8;
+
+const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
 
 export const key = {
   get: () => localStorage.getItem(KEY) ?? "",
   set: (value) => (value ? localStorage.setItem(KEY, value) : localStorage.removeItem(KEY)),
+  isPersonal: () => key.get().startsWith("dcnr-person-"),
+  // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
+  fromLink() {
+    const found = /^#key=([\w-]+)/.exec(location.hash);
+    if (found) key.set(found[1]), history.replaceState(null, "", location.pathname);
+    return Boolean(found);
+  },
 };
 
 // Sends a request with the API key. Throws an error with the server's message and `status`.
 export async function ask(path, { body, signal } = {}) {
   const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
-  const sent = body && { method: "POST", body: JSON.stringify(body), headers: { ...headers, "Content-Type": "application/json" } };
+  const [content, type] = body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
+  const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
   const response = await fetch(path, { headers, signal, ...sent });
   if (response.ok) return response;
   const reply = await response.json().catch(() => null);
   throw Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status });
+}
+
+// Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as during a restart.
+export async function send(path, body) {
+  for (let failures = 0; ; failures++) {
+    try {
+      return await (await ask(path, { body })).json();
+    } catch (error) {
+      if (![undefined, 502, 503, 504].includes(error.status) || failures === RETRIES) throw error;
+      await pause(failures);
+    }
+  }
+}
+
+// Returns a function that runs `work` unless that is running already, and its state: `busy`, and the message of its `error`.
+export function useAction(work) {
+  const [state, setState] = useState({ busy: false });
+  const running = useRef(false);
+  async function run(...given) {
+    if (running.current) return;
+    running.current = true;
+    setState({ busy: true });
+    const error = await work(...given).then(() => "", (failure) => failure.message);
+    running.current = false;
+    setState({ busy: false, error });
+  }
+  return [run, state];
 }
 
 // The data of each server-sent event. EventSource could not send the key.
@@ -73,7 +111,7 @@ export function useLive(attempt) {
           clearTimeout(silence);
         }
         if (!ended) setLive((old) => ({ ...old, broken }));
-        await new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
+        await pause(failures);
       }
     })();
     return () => {

@@ -1,34 +1,75 @@
-// The gateway's dashboard: its views, and whether anything is wrong.
+// The gateway's page: the views that its key reaches, and whether anything is wrong.
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { useLive } from "./live.js";
+import { key, send, useAction, useLive } from "./live.js";
 import { Navigation } from "./navigation.js";
-import { Banner, Empty, Header } from "./parts.js";
-import { Datasets, Releases } from "./views/library.js";
+import { Banner, Card, Empty, Failure, Header } from "./parts.js";
+import { Chat } from "./views/chat.js";
+import { Datasets } from "./views/datasets.js";
 import { Events } from "./views/events.js";
+import { Examples } from "./views/examples.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
-import { Overview, Totals } from "./views/overview.js";
+import { Overview, SignIn, Totals } from "./views/overview.js";
+import { Releases } from "./views/releases.js";
+import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
+import { Vote } from "./views/vote.js";
 import { duration, sentence } from "./words.js";
 
-// Title and view by route, in the order of the navigation.
-const VIEWS = {
+// Shows a view once the key's profile has arrived. In a community, a key of the gateway is `nobody`, which only some views accept.
+const personal = (View, { anybody = false, wide = false } = {}) => ({ profile: { me, error, load }, ...rest }) => {
+  useEffect(() => void (me || load()), []);
+  if (error) return html`<${Card}><${Failure} error=${error} /><button class="quiet start" onClick=${load}>Try again</button><//>`;
+  if (!me || (me.nobody && !anybody)) return html`<${Empty}>${sentence(me?.nobody) ?? "Connecting…"}<//>`;
+  return wide ? html`<${View} me=${me} ...${rest} />` : html`<div class="column reading"><${View} me=${me} /></div>`;
+};
+
+function LiveTotals() {
+  const { state, broken } = useLive(0);
+  return state?.totals && !broken ? html`<${Totals} totals=${state.totals} />` : html`<${Empty}>${broken || "Connecting…"}<//>`;
+}
+
+// Title and view by route, in the order of the navigation. The first one is the default.
+const FOR_PEOPLE = {
+  chat: ["Chat", personal(Chat, { anybody: true, wide: true })],
+  examples: ["Examples", personal(Examples)],
+  review: ["Review", personal(Review)],
+  vote: ["Vote", personal(Vote, { anybody: true })],
+  releases: ["Releases", Releases],
+};
+const OF_A_PERSON = { ...FOR_PEOPLE, totals: ["Totals", LiveTotals] };
+const OF_THE_GATEWAY = {
   "": ["Overview", Overview],
+  ...FOR_PEOPLE,
   model: ["Model", Model],
   machines: ["Machines", Machines],
   runs: ["Runs", Runs],
   events: ["Events", Events],
   datasets: ["Datasets", Datasets],
-  releases: ["Releases", Releases],
 };
 const INCIDENT_S = 900; // For this long, the loss of a machine stays at the top.
 
-// The view and its subject, from `#/machines/ID`.
-function useRoute() {
-  const [hash, setHash] = useState(location.hash);
-  useEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
-  const [, view = "", subject = ""] = hash.split("/");
-  return [Object.hasOwn(VIEWS, view) ? view : "", subject];
+// Returns the route in `#/machines/ID`, its view with its subject, and the navigation.
+function useView(views, main, profile) {
+  const [, name = "", subject = ""] = location.hash.split("/");
+  const route = Object.hasOwn(views, name) ? name : Object.keys(views)[0];
+  const [title, View] = views[route];
+  const moved = useRef(false);
+  useEffect(() => {
+    document.title = `${title} · DCNR`;
+    if (moved.current && !main.current.contains(document.activeElement)) main.current.focus({ preventScroll: true });
+    if (moved.current) scrollTo(0, 0);
+    moved.current = true;
+  }, [route, subject]);
+  const navigation = html`<${Navigation} views=${Object.entries(views).map(([one, [text]]) => [one, text])} current=${route} />`;
+  return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation];
+}
+
+// The profile of the key, which `load` fetches.
+function useProfile() {
+  const [me, setMe] = useState(null);
+  const [load, { error }] = useAction(async () => setMe(await send("api/v1/me")));
+  return { me, error, load };
 }
 
 function Condition({ state, broken, all }) {
@@ -47,30 +88,40 @@ function Condition({ state, broken, all }) {
     )}`;
 }
 
-function Page() {
-  const [attempt, setAttempt] = useState(0);
+function Dashboard({ attempt, onKey }) {
   const { state, broken, refused } = useLive(attempt);
-  const [view, subject] = useRoute();
   const main = useRef();
-  const moved = useRef(false);
-  const [title, View] = VIEWS[view];
-  useEffect(() => {
-    document.title = `${title} · DCNR`;
-    if (moved.current) main.current.focus({ preventScroll: true }), scrollTo(0, 0);
-    moved.current = true;
-  }, [view, subject]);
+  const [route, view, navigation] = useView(OF_THE_GATEWAY, main, useProfile());
   const live = state && !broken && !state.away;
-  const views = Object.entries(VIEWS).map(([route, [text]]) => [route, text]);
   return html`
-    <${Header} live=${live}>${state?.keyed && html`<${Navigation} views=${views} current=${view} />`}<//>
+    <${Header} live=${live}>${state?.keyed && navigation}<//>
     <main ref=${main} tabindex="-1">
-      <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${view === ""} /></div>
+      <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${route === ""} /></div>
       ${!state?.totals
         ? html`<${Empty}>Connecting…<//>`
         : state.keyed
-          ? html`<${View} state=${state} subject=${subject} live=${live} />`
-          : html`<${Totals} totals=${state.totals} refused=${refused} onKey=${() => setAttempt(attempt + 1)} />`}
+          ? view({ state, live })
+          : html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`}
     </main>`;
 }
 
+// A person's page needs no stream of the network's state, which visitors could use up.
+function PersonalPage({ onKey }) {
+  const [main, profile] = [useRef(), useProfile()];
+  const [, view, navigation] = useView(OF_A_PERSON, main, profile);
+  useEffect(() => void profile.load(), []);
+  return html`
+    <${Header} who=${profile.me?.name ?? ""}>${navigation}<//>
+    <main ref=${main} tabindex="-1">${view()}${profile.error && html`<${SignIn} onKey=${onKey} />`}</main>`;
+}
+
+function Page() {
+  const [attempt, setAttempt] = useState(0);
+  const [, setHash] = useState();
+  const onKey = () => setAttempt((old) => old + 1);
+  useEffect(() => addEventListener("hashchange", () => (key.fromLink() && onKey(), setHash(location.hash))), []);
+  return key.isPersonal() ? html`<${PersonalPage} key=${attempt} onKey=${onKey} />` : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;
+}
+
+key.fromLink();
 render(html`<${Page} />`, document.getElementById("page"));

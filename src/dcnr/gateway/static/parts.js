@@ -1,6 +1,6 @@
 // Components that several views share. Preact escapes every text.
 import { html, useState } from "./vendor/htm-preact.js";
-import { number } from "./words.js";
+import { number, sentence } from "./words.js";
 
 const COLOURS = ["#3b82f6", "#f59e0b", "#14b8a6", "#a855f7", "#ec4899", "#84cc16", "#06b6d4", "#b45309", "#6366f1", "#f97316"];
 export const colour = (number) => (number === undefined ? "#8a93a3" : COLOURS[number % COLOURS.length]);
@@ -25,6 +25,8 @@ export const Facts = ({ rows, large }) => html`
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
+export const Failure = ({ error }) => (error ? html`<p class="error" role="alert">${sentence(error)}</p>` : null);
+
 // Renders the data that `useAsked` has fetched, or else its error or a placeholder.
 export const Asked = ({ answer, children }) =>
   answer.data ? children(answer.data) : html`<${Empty}>${answer.error ?? "Loading…"}<//>`;
@@ -48,9 +50,10 @@ export function useSome(things, step) {
 export const Search = ({ label, value, onInput }) =>
   html`<input type="search" aria-label=${label} placeholder=${label} value=${value} onInput=${(event) => onInput(event.target.value)} />`;
 
-export const Header = ({ live, children }) => html`
+// The top bar. It ends with the name of a person (`who`), or else with the state of the connection.
+export const Header = ({ live, who, children }) => html`
   <header class="top">
     <span class="brand"><img src="static/icon.svg" alt="" width="24" height="24" />DCNR</span>
     ${children}
-    <span class="pulse ${live ? "on" : ""}">${live ? "Live" : "Not connected"}</span>
+    ${who === undefined ? html`<span class="pulse ${live ? "on" : ""}">${live ? "Live" : "Not connected"}</span>` : html`<span class="who">${who}</span>`}
   </header>`;

@@ -43,7 +43,7 @@ function Access({ state }) {
     <${Card} title="Connect and invite" name="access">
       <${Facts} rows=${[
         ["API address", html`<code>${api}</code> is the base URL for OpenAI clients.`],
-        ["Invite people", html`<code>dcnr people add NAME</code> gives a person their own key.`],
+        ["Invite people", html`<code>dcnr people add NAME</code> prints a personal link to chat, correct and vote.`],
         ["Invite machines", machines],
       ]} />
     <//>`;
@@ -72,24 +72,26 @@ export function Overview({ state, subject, live }) {
     </div>`;
 }
 
-export function Totals({ totals, refused, onKey }) {
+export const Totals = ({ totals }) => html`
+  <${Card} name="training">
+    <h1>${count(totals.machines, "machine")}, ${count(totals.sessions, "session")} in training</h1>
+    <${Facts} large rows=${[
+      ["Tokens per second", speed(totals.tokens_per_s)],
+      ["Threads", number(totals.threads)],
+      ["Memory", bytes(totals.memory_bytes)],
+      ["Computed", flop(totals.flops)],
+    ]} />
+  <//>`;
+
+export function SignIn({ refused, onKey }) {
   function submit(event) {
     event.preventDefault();
     key.set(event.target.elements.key.value.trim());
     onKey();
   }
   return html`
-    <${Card} name="training">
-      <h1>${count(totals.machines, "machine")}, ${count(totals.sessions, "session")} in training</h1>
-      <${Facts} large rows=${[
-        ["Tokens per second", speed(totals.tokens_per_s)],
-        ["Threads", number(totals.threads)],
-        ["Memory", bytes(totals.memory_bytes)],
-        ["Computed", flop(totals.flops)],
-      ]} />
-    <//>
     <${Card} title="See more">
-      <p class="muted">Names, curves and the model need an API key of this gateway. This browser remembers it.</p>
+      <p class="muted">To chat and vote, open your personal link or enter your key. Names and curves need an API key of this gateway. This browser remembers the key.</p>
       <form class="row" onSubmit=${submit}>
         <input name="key" type="password" required pattern="\\s*[!-~]+\\s*" aria-label="API key" placeholder="API key" autocomplete="current-password" />
         <button>Show</button>

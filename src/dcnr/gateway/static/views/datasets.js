@@ -1,8 +1,8 @@
-// Views of the store: datasets with samples, and releases.
+// The store's datasets, with samples.
 import { html, useState } from "../vendor/htm-preact.js";
 import { useAsked } from "../live.js";
 import { Asked, Card, Empty, Table, useSome } from "../parts.js";
-import { amount, bytes, moment } from "../words.js";
+import { amount, bytes } from "../words.js";
 
 const Samples = ({ id }) => html`
   <${Asked} answer=${useAsked(`api/v1/datasets/${id}/samples`)}>
@@ -34,17 +34,3 @@ export function Datasets() {
       : html`<${Empty}>There is none yet: <code>dcnr data add</code> adds one.<//>`;
   return html`<${Card} title="Datasets"><${Asked} answer=${answer}>${list}<//><//>`;
 }
-
-export const Releases = ({ state }) => html`
-  <${Card} title="Releases">
-    ${state.releases.length
-      ? html`
-        <${Table} label="Releases" head=${["Name", "Model", "Size", "Added", "Licence", "From"]}>
-          ${state.releases.map((one) => html`
-            <tr key=${one.id}>
-              <th scope="row">${one.name} ${one.current && html`<span class="state running">current</span>`}</th>
-              <td>${one.model}</td><td>${bytes(one.bytes)}</td><td>${moment(one.added_unix_s)}</td><td>${one.licence || "–"}</td><td>${one.origin || "–"}</td>
-            </tr>`)}
-        <//>`
-      : html`<${Empty}>A release is a model's weights under a name. There is none yet: <code>dcnr model promote</code> makes one.<//>`}
-  <//>`;

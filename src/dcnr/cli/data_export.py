@@ -1,0 +1,94 @@
+"""``dcnr data export``: the community's approved examples in the dataset formats of TRL, and as a spreadsheet."""
+
+from __future__ import annotations
+
+import csv
+import json as json_module
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.export import whole_folder
+from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.output import command, print_json, print_table
+from dcnr.errors import InvalidData, UsageError
+from dcnr.runtime.terminal import escape_controls
+
+if TYPE_CHECKING:
+    from dcnr.people.examples import RatedExample
+
+_SHEET = "examples.csv"
+
+
+@command
+def export(
+    name: Annotated[str, typer.Argument(metavar="community", help="What to export: the approved examples.")],
+    folder: Annotated[Path, typer.Argument(metavar="[DIR]", help="A new or empty folder.")] = Path(
+        "community-examples"
+    ),
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Write the community's approved examples in the formats of TRL.
+
+    Messages, preference pairs and unpaired preferences each get a folder with train.jsonl and, for the examples that are held out,
+    validation.jsonl. examples.csv has all of them.
+    """
+    from dcnr.people.examples import RatedExample
+    from dcnr.people.submissions import DATASET
+
+    if name != DATASET:
+        raise UsageError(f"only {DATASET!r} can be exported, found {name!r}: other datasets are stored as tokens")
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise UsageError(f"{folder} exists: name a new or empty folder, so that no withdrawn example stays in it")
+    with open_client(network) as net:
+        pages = list(net.approved_examples())
+    examples = [(one, RatedExample.from_bytes(one.text)) for page in pages for one in page.examples]
+    if not examples:
+        raise InvalidData(f"no example is approved yet; {pages[0].pending:,} waiting for review")
+    held = set(pages[0].held_out_questions)
+    counts = Counter({_SHEET: len(examples)})
+    with whole_folder(folder) as fresh, ExitStack() as stack:
+        files: dict[str, IO[str]] = {}
+        # The byte order mark tells Excel that this is UTF-8.
+        sheet = csv.writer(stack.enter_context((fresh / _SHEET).open("w", encoding="utf-8-sig", newline="")))
+        sheet.writerow(("submission", "split", "context", "question", "good answer", "bad answer"))
+        for one, example in examples:
+            split = one.split or ("train" if held.isdisjoint(example.turns) else "validation")
+            *earlier, question = example.prompt
+            context = "\n".join(f"{message['role']}: {message['content']}" for message in earlier)
+            texts = context, question["content"], example.chosen, example.rejected
+            sheet.writerow((one.number, split, *map(_as_text, texts)))
+            for kind, record in _records(example):
+                if (path := f"{kind}/{split}.jsonl") not in files:
+                    (fresh / kind).mkdir(exist_ok=True)
+                    files[path] = stack.enter_context((fresh / path).open("w", encoding="utf-8"))
+                files[path].write(json_module.dumps(record) + "\n")
+                counts[path] += 1
+    if json:
+        print_json({"folder": str(folder), "files": dict(sorted(counts.items()))})
+    else:
+        print_table(("file", "examples"), ((folder / path, f"{count:,}") for path, count in sorted(counts.items())))
+
+
+def _records(example: RatedExample) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yields an example in each conversational format of TRL that it fits: for SFT, DPO and KTO."""
+    chosen, rejected = ([{"role": "assistant", "content": text}] for text in (example.chosen, example.rejected))
+    if example.chosen:
+        yield "messages", {"messages": example.messages}
+        yield "unpaired", {"prompt": example.prompt, "completion": chosen, "label": True}
+    if example.rejected:
+        yield "unpaired", {"prompt": example.prompt, "completion": rejected, "label": False}
+    if example.chosen and example.rejected:
+        yield "preferences", {"prompt": example.prompt, "chosen": chosen, "rejected": rejected}
+
+
+def _as_text(cell: str) -> str:
+    """Escapes control characters, and puts an apostrophe before a cell that a spreadsheet would evaluate as a formula."""
+    cell = escape_controls(cell)
+    return f"'{cell}" if cell.lstrip().startswith(tuple("=+-@＝＋－＠")) or cell.startswith(("\t", "\r")) else cell

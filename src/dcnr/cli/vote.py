@@ -1,0 +1,89 @@
+"""``dcnr vote``: blind votes between a candidate and the current release."""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import Annotated, Any
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.mirror import tell_mirrored
+from dcnr.cli.show.output import command, moment, print_fields, print_json, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.people.votes import QUOTA
+
+app = typer.Typer(help="Hold a blind vote on whether a candidate replaces the model.", no_args_is_help=True)
+
+
+@app.command("open")
+@command
+def open_vote(
+    candidate: Annotated[
+        str,
+        typer.Argument(
+            metavar="SESSION[@STEP]|RELEASE", help="A session, whose checkpoint is frozen as a release; or a release."
+        ),
+    ],
+    name: Annotated[str, typer.Option(help="Name of the new release. Default: SESSION-step-N.")] = "",
+    ballots: Annotated[int, typer.Option(help="Number of ballots that each person can cast.")] = QUOTA,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Open a vote between a candidate and `current`. The people who exist now can take part. A candidate gets one vote."""
+    with open_client(network) as net:
+        with progress_bar() as progress:
+            tally = net.open_vote(candidate, name=name, ballots=ballots, on_progress=progress)
+        _print(tally, json)
+        tell_mirrored(net, "people")
+
+
+@app.command("show")
+@command
+def show(
+    vote: Annotated[
+        int,
+        typer.Argument(min=0, metavar="[NUMBER]", help="Number of the vote. Default: the newest.", show_default=False),
+    ] = 0,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Show the tally of a vote. With --json it has every ballot, so that anybody can repeat the count."""
+    with open_client(network) as net:
+        _print(net.tally(vote), json)
+
+
+@app.command("close")
+@command
+def close(network: NetworkOption = None, json: JsonOption = False) -> None:
+    """End the open vote. Its candidate has then not won, and gets no second vote."""
+    with open_client(network) as net:
+        _print(net.close_vote(), json)
+
+
+def _print(tally: dict[str, Any], json: bool) -> None:
+    if json:
+        print_json(tally)
+        return
+    low, high = tally["interval"]
+    fields = {
+        "vote": f"{tally['vote']}, opened {moment(tally['opened_unix_s'])}",
+        "candidate": tally["candidate"],
+        "against": tally["current"] + ", which is not current any more" * tally["outdated"],
+        "outcome": tally["outcome"],
+        "ballots": f"{tally['for_candidate']} for the candidate, {tally['for_current']} against, {tally['ties']} tied; "
+        f"{tally['quota']} per person",
+        "voters": f"{tally['voters']} of {tally['electorate']}; the quorum is {tally['quorum']}",
+    }
+    if tally["share"] is not None:
+        fields["share"] = f"{tally['share']:.0%} for the candidate, interval {low:.1%} to {high:.1%}"
+    if tally["outcome"] == "open":
+        fields["needed"] = (
+            f"at least {tally['needed']} more ballots for a win, of {tally['ballots_left']} that are left"
+        )
+    print_fields(fields)
+    if tally["outcome"] == "open":
+        warn("People vote on the page Vote of their personal link. `dcnr vote show` shows the tally.")
+    elif tally["outcome"] == "won" and not (tally["promoted"] or tally["outdated"]):
+        warn(f"next: dcnr model promote {quote(tally['candidate'])}")

@@ -1,0 +1,88 @@
+"""Freezes the community's approved examples as a chat dataset whose held-out examples stay held out in later versions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from dcnr.client.people import PeopleRequests
+from dcnr.client.ports import ChatSplits, Progress
+from dcnr.errors import DCNRError, InvalidData, UnknownName
+from dcnr.people.examples import RatedExample, held_out
+from dcnr.people.submissions import DATASET
+from dcnr.protocol import messages as m
+from dcnr.session.chat import default_held_out
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """The approved examples at one position of their log, divided into splits."""
+
+    splits: ChatSplits
+    version: int
+    position: int
+    newly_held_out: tuple[str, ...]
+    """Ids of the submissions that are held out for the first time."""
+    new_questions: tuple[str, ...]
+    """Hashes of the questions that are held out for the first time."""
+
+    async def record(self, client: PeopleRequests, dataset: str) -> None:
+        """Logs that ``dataset`` was made of these examples. Raises :class:`~dcnr.errors.Unavailable` if others have frozen meanwhile."""
+        message = m.RecordDataset(
+            dataset=dataset,
+            version=self.version,
+            position=self.position,
+            held_out=self.newly_held_out,
+            questions=self.new_questions,
+        )
+        try:
+            await client.document(message)
+        except DCNRError:
+            with suppress(DCNRError):  # Nobody should train on a split that later versions do not know.
+                await client.delete_data(dataset)
+            raise
+
+
+async def means_community(client: PeopleRequests, data: str) -> bool:
+    """Whether ``data``, which is no file, names the approved examples. A stored dataset of that name takes precedence."""
+    if data == DATASET:
+        try:
+            await client.dataset(data)
+        except UnknownName:
+            return True
+    return False
+
+
+async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progress: Progress | None) -> Snapshot:
+    """Downloads the approved examples that have a good answer. Raises :class:`InvalidData` if there is none."""
+    found: list[tuple[m.ApprovedExample, RatedExample]] = []
+    first, done = None, 0
+    async for page in client.approved_examples():
+        first = first or page
+        parsed = ((one, RatedExample.from_bytes(one.text)) for one in page.examples)
+        found += (pair for pair in parsed if pair[1].chosen)
+        done += sum(len(one.text) for one in page.examples)
+        if on_progress is not None:
+            on_progress("downloading examples", done, 0)
+    assert first is not None
+    pending = f"; {first.pending:,} waiting for review" * bool(first.pending)
+    if not found:
+        raise InvalidData(
+            f"no example is approved yet{pending}. People submit and review them with their personal links"
+        )
+    turns, splits = [example.turns for _, example in found], [one.split for one, _ in found]
+    held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
+    sides = [[pair for pair, is_held in zip(found, held, strict=True) if is_held == side] for side in (False, True)]
+    train, validation = ({f"submission {one.number}": example.messages for one, example in side} for side in sides)
+    name = f"{DATASET}-v{first.version}"
+    tell(
+        f"freezing dataset {name}: {len(found):,} approved examples, of which {len(validation):,} are held out{pending}"
+    )
+    return Snapshot(
+        splits=ChatSplits(name=name, train=train, validation=validation),
+        version=first.version,
+        position=first.position,
+        newly_held_out=tuple(one.submission for one, _ in sides[1] if not one.split),
+        new_questions=tuple(new_questions),
+    )

@@ -1,0 +1,100 @@
+"""The client's methods for people, their approved examples, votes, and the provenance of releases."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.client.ports import Progress
+from dcnr.client.releases import ReleaseRequests
+from dcnr.errors import UnknownName, UsageError
+from dcnr.people.directory import KEY_PREFIX, key_sha256
+from dcnr.people.votes import QUOTA
+from dcnr.protocol import messages as m
+from dcnr.session.checkpoint import checkpoint_named
+from dcnr.session.release import check_release_name
+
+_KEY_BYTES = 24
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PersonalKey:
+    """A person's new key, which is not stored anywhere."""
+
+    name: str
+    key: str
+    url: str
+    """The address of the network's gateway; '' = none has announced itself."""
+
+
+class PeopleRequests(ReleaseRequests):
+    """The client's methods that manage people and votes."""
+
+    async def add_person(self, name: str, *, renew: bool = False) -> PersonalKey:
+        """Add a person, and return the new key. ``renew``: replace the key of an existing person. Raises :class:`UsageError`."""
+        key = KEY_PREFIX + secrets.token_hex(_KEY_BYTES)
+        request = m.ChangePerson(action="renew" if renew else "add", name=name, key_sha256=key_sha256(key))
+        reply = await self.expect(request, m.PersonList)
+        return PersonalKey(name=reply.people[0].name, key=key, url=reply.url)
+
+    async def people(self) -> tuple[m.PersonInfo, ...]:
+        """All people, in the order in which they were added."""
+        return (await self.expect(m.ListPeople(), m.PersonList)).people
+
+    async def remove_person(self, name: str, *, withdraw: bool = False) -> str:
+        """Remove a person, whose key stops working, and return the name. ``withdraw``: also delete the person's submissions."""
+        request = m.ChangePerson(action="purge" if withdraw else "remove", name=name)
+        return (await self.expect(request, m.PersonList)).people[0].name
+
+    async def tie_invite(self, name: str, invite: str) -> None:
+        """Credit a person with the work of the machines that join with an invite, given by its id."""
+        await self.expect(m.ChangePerson(action="tie", name=name, invite=invite), m.PersonList)
+
+    async def approved_examples(self) -> AsyncGenerator[m.ApprovedList]:
+        """Yield the approved submissions in pages, the oldest first. There is at least one page."""
+        page = await self.expect(m.ListApproved(), m.ApprovedList)
+        yield page
+        while page.examples:
+            request = m.ListApproved(after=page.examples[-1].number, position=page.position)
+            yield (page := await self.expect(request, m.ApprovedList))
+
+    async def open_vote(
+        self, candidate: str, *, name: str = "", ballots: int = QUOTA, on_progress: Progress | None = None
+    ) -> dict[str, Any]:
+        """Open a blind vote between a candidate and ``current``, with ``ballots`` per person. Returns the tally.
+
+        ``candidate``: a release, or ``SESSION[@STEP]``, of which an unpromoted release ``name`` is made (by default ``SESSION-step-N``).
+        Raises :class:`~dcnr.errors.Refused` if another vote is open, or if these weights have had one.
+        """
+        if (release := await self.named_release(candidate)) is None:
+            try:
+                session, step = await self._checkpoint(candidate)
+            except UnknownName:
+                raise UnknownName(
+                    f"there is no release or session {candidate!r}: `dcnr model list` and `dcnr session list` show all"
+                ) from None
+            source = {"session": session, "step": step}.items()
+            release = next((one for one in await self.releases() if source <= one.release.origin.items()), None)
+            if release is None:
+                check_release_name(name := name or f"{checkpoint_named(candidate)[0][:40]}-step-{step}")
+                request = m.FreezeCandidate(session=session, step=step, release=name, quota=ballots)
+                release = await self._await_release(request, "copying", on_progress)
+        if name not in ("", release.release.name):
+            raise UsageError(
+                f"name must be left out: this is release {release.release.name!r} already", argument="name"
+            )
+        return await self.document(m.OpenVote(candidate=release.id, quota=ballots))
+
+    async def close_vote(self) -> dict[str, Any]:
+        """End the open vote, which the candidate then has not won. Returns the tally of the newest vote."""
+        return await self.document(m.CloseVote())
+
+    async def tally(self, vote: int = 0) -> dict[str, Any]:
+        """The tally of a vote (0 = the newest) with all its ballots, as ``dcnr vote show --json`` prints it."""
+        return await self.document(m.GetTally(vote=vote, ballots=True))
+
+    async def provenance(self, release: str) -> dict[str, Any]:
+        """What a release was made of, who has contributed to it, and its audits, validation losses and vote; empty if the orchestrator is older."""
+        return await self._provenance((await self.release(release)).id)

@@ -1,0 +1,54 @@
+"""Reads the examples in a file that a person has uploaded to a gateway."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from contextlib import closing
+from pathlib import Path, PurePosixPath
+
+from dcnr.data.chat.records import read_conversations
+from dcnr.data.compressed import is_compressed
+from dcnr.dataservice.file_kinds import RECORDS, SEPARATED
+from dcnr.errors import InvalidData, UsageError
+from dcnr.people.examples import RatedExample, check_batch
+
+_EXTENSIONS = (*SEPARATED, *RECORDS, ".json", ".txt")
+"""The kinds of files that are read. Compressed and parquet files are not: a small one can expand to gigabytes."""
+_OPTIONS = re.compile(r"\. (?:(?!\. ).)*(?: --[a-z]|`dcnr ).*", re.DOTALL)
+"""Matches the sentences of an error from the first one that names a command or an option, which a person in a browser does not have."""
+_ADVICE = "Save it as UTF-8, with the names Question and Answer in the first row; in JSON Lines, with messages, or prompt and completion"
+
+
+def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
+    """Returns the examples of a file, and by heading how it was read. Raises :class:`InvalidData`."""
+    extension = PurePosixPath(name).suffix.lower()
+    if extension not in _EXTENSIONS or is_compressed(content):
+        raise InvalidData(
+            f"{name[:100]}: expected an uncompressed CSV, TSV or JSON Lines file. Save a spreadsheet as CSV"
+        )
+    if not content.strip():
+        raise InvalidData(f"{name[:100]} is empty")
+    examples: list[RatedExample] = []
+    notes: dict[str, str] = {}
+    size_bytes = unanswered = 0
+    with tempfile.TemporaryDirectory(prefix="dcnr-upload-") as folder:
+        (path := Path(folder) / f"upload{extension}").write_bytes(content)
+        try:
+            with closing(read_conversations([path], {}, notes=notes)) as conversations:
+                for count, conversation in enumerate(conversations, 1):
+                    check_batch(count)
+                    *prompt, answer = conversation.messages
+                    if answer["role"] != "assistant" or not answer["content"].strip():
+                        unanswered += 1
+                        continue
+                    try:
+                        examples.append(RatedExample.from_json({"prompt": prompt, "chosen": answer["content"]}))
+                    except InvalidData as error:
+                        raise InvalidData(f"{conversation.where}: {error}") from error
+                    size_bytes += len(examples[-1].to_bytes())
+                    check_batch(len(examples), size_bytes)
+        except (InvalidData, UsageError) as error:
+            raise InvalidData(_OPTIONS.sub(f". {_ADVICE}", str(error)[:2000]).replace(str(path), name[:100])) from error
+    check_batch(len(examples))
+    return examples, notes | ({"without an answer": f"{unanswered:,} left out"} if unanswered else {})

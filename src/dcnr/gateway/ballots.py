@@ -1,0 +1,163 @@
+"""The endpoints of a blind vote: generates a pair of answers, remembers which is the candidate's, and casts the ballot.
+
+Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
+settings and no shared prefix cache, and both decode as many tokens as the longer answer has before either is shown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
+from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
+from dcnr.gateway.errors import described
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import EventStream, event, gateway_of
+from dcnr.gateway.messages import read_conversation
+from dcnr.gateway.personal_keys import Caller
+from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.gateway.responses import TextChunk, interleave
+from dcnr.inference.detokenizer import Detokenizer
+from dcnr.inference.validation import fitting_tokens
+from dcnr.people.directory import OWNER
+from dcnr.people.examples import question_sha256
+from dcnr.people.votes import SIDES, TIE
+from dcnr.protocol import messages as m
+
+SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
+"""The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""
+_PAIRS_KEPT = 8
+"""Pairs of answers on which a person can still cast a ballot, or repeat one whose reply was lost."""
+
+
+async def _decode(model: TextModel, prompt: Prompt, max_tokens: int) -> AsyncGenerator[TextChunk]:
+    """Yields an answer token by token. After the chunk that ends it, the model goes on decoding, and chunks have no text."""
+    text = Detokenizer(model.tokenizer, model.ends, begins=True, stop=prompt.stop)
+    chunks = model.stream(
+        prompt.tokens,
+        max_tokens=max_tokens,
+        sampling=SAMPLING,
+        seed=secrets.randbits(63),
+        stop=(),
+        logprobs=-1,
+        prompt_logprobs=False,
+        min_tokens=0,
+        cache_salt=secrets.token_hex(16),
+    )
+    ended = False
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            for token in chunk.tokens:
+                if ended:
+                    yield TextChunk(tokens=1)
+                    continue
+                piece = text.push(token)
+                ended = text.stopped or token in model.ends
+                yield TextChunk(text=piece + text.finish() if ended else piece, tokens=1, finish="stop" * ended)
+    if not ended:
+        yield TextChunk(text=text.finish(), finish="length")
+
+
+async def answer_pair(models: Sequence[TextModel], prompts: Sequence[Prompt], most: int) -> list[TextChunk]:
+    """Generates one answer of each model. The time that it takes depends on the longer answer, but not on whose that is."""
+    pairs = list(zip(models, prompts, strict=True))
+    max_tokens = min(fitting_tokens(prompt.tokens, most, model.context, "question") for model, prompt in pairs)
+    answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
+    async with aclosing(interleave([_decode(model, prompt, max_tokens) for model, prompt in pairs], None)) as chunks:
+        async for number, chunk in chunks:
+            decoded[number] += chunk.tokens
+            if not answers[number].finish:
+                answers[number] = answers[number].merged(chunk)
+            if all(one.finish for one in answers) and min(decoded) >= max(one.tokens for one in answers):
+                break
+    return answers
+
+
+def routes() -> list[Route]:
+    pairs: dict[str, dict[str, m.CastBallot]] = {}
+    """Each person's newest ballots by receipt, complete except for key and pick."""
+
+    def caller_of(request: Request) -> Caller:
+        caller: Caller = request.state.caller or Caller(person=OWNER, key="")
+        return caller
+
+    async def tally(request: Request, fields: Fields) -> dict[str, Any]:
+        message = m.GetTally(
+            vote=fields.integer("vote", 0, 0, NUMBER_MOST),
+            key=key_of(request),
+            ballots=fields.get("ballots") is not None,
+        )
+        try:
+            return _for(request, await people_of(request).calls.document(message))
+        except UnknownName:
+            return {"vote": 0}
+
+    async def draw(request: Request, fields: Fields) -> Response:
+        question = fields.text("question").strip()
+        if not question and not fields.flag("held_out"):
+            raise UsageError('expected a question, or "held_out": true', argument="question")
+        message = m.PrepareBallot(key=key_of(request), question=question and question_sha256(question))
+        prepared = await people_of(request).calls.expect(message, m.BallotPrepared)
+        messages = [{"role": "user", "content": question}] if question else json.loads(prepared.prompt)
+        return EventStream(events(request, asyncio.create_task(generate(request, prepared, messages))))
+
+    async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
+        gateway, caller = gateway_of(request), caller_of(request)
+        models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
+        prompts = [await read_conversation(Fields({"messages": messages}), model) for model in models]
+        # While a model loads, the pair takes no slot from those who chat.
+        if not all(model.serving.replicas for model in models):
+            await answer_pair(models, prompts, 1)
+        async with people_of(request).slot(caller, models[1], len(models)):
+            answers = await answer_pair(models, prompts, gateway.limits.ballot_tokens)
+        receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
+        own[receipt] = m.CastBallot(
+            key="", vote=prepared.vote, receipt=receipt, question=prepared.question, pick="", candidate=side
+        )
+        if len(own) > _PAIRS_KEPT:
+            del own[next(iter(own))]
+        ordered = answers if side == SIDES[0] else answers[::-1]
+        shown = {
+            side: {"text": one.text, "cut": one.finish == "length"} for side, one in zip(SIDES, ordered, strict=True)
+        }
+        return {"receipt": receipt, "prompt": messages, **shown}
+
+    async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:
+        """Yields keepalives at a fixed rate, and then the pair."""
+        sent = False
+        try:
+            while not (await asyncio.wait({generating}, timeout=gateway_of(request).limits.http_silence_s))[0]:
+                sent = True
+                yield b": waiting\n\n"
+            yield event(generating.result())
+        except DCNRError as error:
+            if not sent:
+                raise
+            yield event(described(error)[1])
+        finally:
+            generating.cancel()
+            await asyncio.wait({generating})
+
+    async def cast(request: Request, fields: Fields) -> dict[str, Any]:
+        if (pick := fields.text("pick")) not in (*SIDES, TIE):
+            raise fields.wrong("pick", "a, b or tie")
+        if (ballot := pairs.get(caller_of(request).person, {}).get(fields.text("receipt"))) is None:
+            raise Refused("this gateway does not know these answers any more, as after a restart: ask again")
+        return _for(request, await people_of(request).calls.document(replace(ballot, key=key_of(request), pick=pick)))
+
+    return [route("vote", tally), route("vote/pair", draw, post=JSON), route("vote/ballot", cast, post=JSON)]
+
+
+def _for(request: Request, tally: dict[str, Any]) -> dict[str, Any]:
+    """Returns a tally as the request's key may see it: a person learns of a release only when it is promoted."""
+    return tally | {"candidate": ""} if key_of(request) and not tally["promoted"] else tally

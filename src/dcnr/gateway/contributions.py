@@ -1,0 +1,149 @@
+"""The endpoints of people's pages, except those of votes: profile, submissions, review and provenance. Orchestrators decide everything."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from dcnr.errors import InvalidData, Refused
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import gateway_of
+from dcnr.gateway.personal_models import People
+from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
+from dcnr.people.provenance import contributions
+from dcnr.protocol import messages as m
+from dcnr.session.release import CURRENT
+
+JSON = "application/json"
+NUMBER_MOST = 2**53
+
+Handler = Callable[[Request, Fields], Awaitable[dict[str, Any] | Response]]
+
+
+def people_of(request: Request) -> People:
+    people = gateway_of(request).people
+    assert people is not None
+    return people
+
+
+def key_of(request: Request) -> str:
+    """The request's personal key; '' = it has a key of the gateway, or needs none, and so acts as the owner."""
+    return "" if request.state.caller is None else str(request.state.caller.key)
+
+
+def route(path: str, handler: Handler, *, post: str = "") -> Route:
+    """An endpoint that personal keys reach, and pages of other origins do not, whatever ``--allow-origin`` says.
+
+    ``post``: the content type of a POST endpoint, which HTML forms cannot send. The handler gets a JSON body, or else the query, as fields.
+    """
+
+    async def endpoint(request: Request) -> Response:
+        if not request.state.same_origin:
+            raise Refused("only the gateway's own pages may send this request. Behind a proxy, give it --public-url")
+        if post and request.headers.get("content-type", "").partition(";")[0].strip().lower() != post:
+            raise Refused(f"expected Content-Type: {post}")
+        if post == JSON:
+            fields = Fields.of(await request.body())
+        else:
+            query = request.query_params.items()
+            fields = Fields({name: int(text) if text.isdecimal() and len(text) < 19 else text for name, text in query})
+        reply = await handler(request, fields)
+        return reply if isinstance(reply, Response) else JSONResponse(reply, headers={"Cache-Control": "no-store"})
+
+    return Route(f"/api/v1/{path}", endpoint, methods=["POST" if post else "GET"])
+
+
+async def _me(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns the profile, or only why there is none: a gateway's key is no person's in a community."""
+    try:
+        profile = await people_of(request).calls.document(m.GetProfile(key=key_of(request)))
+    except Refused as error:
+        if key_of(request):
+            raise
+        return {"nobody": str(error)}
+    return profile | {"example_bytes": EXAMPLE_BYTES, "batch_examples": BATCH_EXAMPLES, "batch_bytes": BATCH_BYTES}
+
+
+async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
+    return await people_of(request).calls.document(m.SetConsent(key=key_of(request), named=fields.flag("named")))
+
+
+async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns whether a model is ready. Asking makes PNodes load it, so that it is ready when the first message is typed."""
+    model = await gateway_of(request).network.model(request.query_params.get("model", CURRENT))
+    serving = model.serving
+    return {
+        "name": serving.name,
+        "ready": serving.replicas > 0,
+        "progress": serving.progress,
+        "reason": serving.reason,
+        "queue": people_of(request).queue.waiting,
+    }
+
+
+async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
+    given = fields.get("examples")
+    if not isinstance(given, list):
+        raise fields.wrong("examples", "a list")
+    check_batch(len(given))
+    examples = []
+    for number, one in enumerate(given, 1):
+        try:
+            examples.append(RatedExample.from_json(one).to_bytes())
+        except InvalidData as error:
+            raise InvalidData(f"example {number}: {error}" if len(given) > 1 else str(error)) from error
+    check_batch(len(examples), sum(map(len, examples)))
+    return await people_of(request).calls.document(m.SubmitExamples(key=key_of(request), examples=tuple(examples)))
+
+
+async def _read_file(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns the examples in an uploaded file, for a preview. Nothing is stored."""
+    name = request.query_params.get("name", "")
+    examples, notes = await people_of(request).read_examples(name, await request.body())
+    return {"examples": [example.to_json() for example in examples], "notes": notes}
+
+
+async def _own(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.ListSubmissions(key=key_of(request), before=fields.integer("before", 0, 0, NUMBER_MOST))
+    return await people_of(request).calls.document(message)
+
+
+async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
+    everything = fields.flag("all")
+    ids = () if everything else (fields.text("submission")[:100],)
+    message = m.WithdrawExamples(key=key_of(request), submissions=ids, everything=everything)
+    return await people_of(request).calls.document(message)
+
+
+async def _review(request: Request, fields: Fields) -> dict[str, Any]:
+    if (submission := fields.text("submission")[:100]) and fields.get("approve") is None:
+        raise fields.wrong("approve", "true or false")
+    after = fields.integer("after", 0, 0, NUMBER_MOST)
+    message = m.ReviewSubmission(
+        key=key_of(request), submission=submission, approve=fields.flag("approve"), after=after
+    )
+    return await people_of(request).calls.document(message)
+
+
+async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.GetProvenance(release=request.path_params.get("release", ""), promoted_only=bool(key_of(request)))
+    provenance = await people_of(request).calls.document(message)
+    return provenance | {"contributions": contributions(provenance)} if message.release else provenance
+
+
+ROUTES = (
+    route("me", _me),
+    route("me/consent", _consent, post=JSON),
+    route("serving", _serving),
+    route("submissions", _own),
+    route("submissions", _submit, post=JSON),
+    route("submissions/preview", _read_file, post="application/octet-stream"),
+    route("submissions/withdraw", _withdraw, post=JSON),
+    route("review", _review, post=JSON),
+    route("releases", _provenance),
+    route("releases/{release:path}", _provenance),
+)

@@ -1,0 +1,113 @@
+"""Authenticates personal keys against the hashes that the orchestrators have, and applies each person's request limits."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from dcnr.config import Limits
+from dcnr.errors import DCNRError, NoCapacity, Unavailable
+from dcnr.gateway.ports import PeopleCalls
+from dcnr.membership.rate_limit import TokenBuckets
+from dcnr.people.directory import key_sha256
+from dcnr.protocol import messages as m
+
+_FETCH_PAUSE_S = 0.1
+"""Least time between two fetches, which requests with wrong keys can cause."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Caller:
+    """The person who has sent a request."""
+
+    person: str
+    key: str = field(repr=False)
+    weight: float = 1.0
+    """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
+
+
+class PersonalKeys:
+    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key."""
+
+    def __init__(self, calls: PeopleCalls, limits: Limits) -> None:
+        self._calls, self._limits = calls, limits
+        self._people: dict[str, m.PersonInfo] = {}
+        self._most_flops = 0.0
+        self.voting = False
+        """Whether a vote is open."""
+        self._fetched_at = -math.inf
+        """Loop time at which the newest successful fetch began."""
+        self._fetching: asyncio.Task[None] | None = None
+        self._problem = ""
+        self._unknown = 0
+        """Number of requests with unknown keys that wait for a fetch."""
+        self._rates = TokenBuckets(limits.person_requests_per_minute / 60, limits.person_requests_per_minute)
+        self._open: Counter[str] = Counter()
+
+    async def authenticate(self, key: str) -> Caller | None:
+        """Returns the person with this key, if there is one. Raises :class:`Unavailable` if no orchestrator has said so recently."""
+        limits, digest, now = self._limits, key_sha256(key), asyncio.get_running_loop().time()
+        known = digest in self._people
+        if not known and self._unknown >= limits.http_visitor_requests:
+            raise NoCapacity("too many keys are being checked: try again later")
+        usable = known and self._fetched_at >= now - limits.people_stale_s + limits.people_refresh_s
+        self._unknown += not known
+        try:
+            # A person may have been added a moment ago.
+            since = now - limits.people_refresh_s * known
+            await self._fetched(since, limits.people_refresh_s if usable else limits.people_stale_s)
+        finally:
+            self._unknown -= not known
+        if self._fetched_at < since and not usable:
+            raise Unavailable(f"personal keys cannot be checked now: {self._problem or 'no orchestrator answers'}")
+        if (info := self._people.get(digest)) is None:
+            return None
+        share = info.flops / self._most_flops if self._most_flops else 0.0
+        # The square root gives a small machine a noticeable advantage, too.
+        return Caller(person=info.person, key=key, weight=1 + (limits.person_weight_most - 1) * math.sqrt(share))
+
+    async def _fetched(self, since: float, patience_s: float) -> None:
+        """Waits for a fetch that has begun at or after ``since``, until one fails or the time is up."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                while self._fetched_at < since:
+                    if self._fetching is None or self._fetching.done():
+                        self._fetching = asyncio.create_task(self._fetch())
+                    await asyncio.shield(self._fetching)
+                    if self._problem:
+                        return
+
+    async def _fetch(self) -> None:
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(
+            _FETCH_PAUSE_S if self._problem else max(self._fetched_at + _FETCH_PAUSE_S - loop.time(), 0)
+        )
+        begun = loop.time()
+        try:
+            reply = await self._calls.expect(m.ListPersonalKeys(), m.PersonList)
+        except DCNRError as error:
+            self._problem = str(error)
+            return
+        self._people = {one.key_sha256: one for one in reply.people}
+        self._most_flops = max((one.flops for one in reply.people), default=0.0)
+        self._fetched_at, self._problem, self.voting = begun, "", reply.voting
+
+    @contextmanager
+    def admitted(self, caller: Caller) -> Iterator[None]:
+        """Counts a request as open during the block. Raises :class:`NoCapacity` beyond the person's limits."""
+        limits, person = self._limits, caller.person
+        if self._open[person] >= limits.person_requests_open:
+            raise NoCapacity(f"a person can have {limits.person_requests_open} open requests: wait for one to end")
+        if not self._rates.take(person, asyncio.get_running_loop().time()):
+            raise NoCapacity(
+                f"a person can send {limits.person_requests_per_minute} requests a minute: try again later"
+            )
+        self._open[person] += 1
+        try:
+            yield
+        finally:
+            self._open[person] -= 1

@@ -1,0 +1,90 @@
+"""The view of a network's models that a personal key has: only ``current``, behind the fair queue, with a prefix cache of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+from collections.abc import AsyncGenerator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, aclosing
+from dataclasses import dataclass
+from typing import Any, cast
+
+from dcnr.config import Limits
+from dcnr.errors import Refused, UnknownName
+from dcnr.gateway.fair_queue import FairQueue
+from dcnr.gateway.personal_keys import Caller, PersonalKeys
+from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
+from dcnr.inference.outputs import TokenChunk
+from dcnr.people.examples import RatedExample
+from dcnr.session.release import CURRENT
+
+_TOKENS_PER_COMPLETION = 256
+"""Number of generated tokens that count in the fair queue as much as one more completion."""
+
+
+class People:
+    """The state that a gateway has for people: their keys and their queue."""
+
+    def __init__(self, calls: PeopleCalls, read_examples: ReadExamples, limits: Limits) -> None:
+        self.calls = calls
+        self._read_examples = read_examples
+        self._reader = ThreadPoolExecutor(1)
+        """The thread that reads uploads. Those of asyncio are needed by every chat request."""
+        self.keys = PersonalKeys(calls, limits)
+        self.queue = FairQueue(limits.max_num_seqs + 1)
+        self._limits = limits
+        self._secret = secrets.token_bytes(16)
+
+    def slot(self, caller: Caller, model: TextModel, completions: int = 1) -> AbstractAsyncContextManager[None]:
+        """Waits for the person's turn. One completion more runs than the replicas decode, so that the orchestrator sees a queue and adds one."""
+        self.queue.slots = max(model.serving.replicas, 1) * self._limits.max_num_seqs + 1
+        return self.queue.slot(caller.person, completions / caller.weight)
+
+    async def read_examples(self, name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
+        return await asyncio.get_running_loop().run_in_executor(self._reader, self._read_examples, name, content)
+
+    def cache_salt(self, caller: Caller) -> str:
+        return hashlib.blake2b(caller.person.encode(), key=self._secret, digest_size=16).hexdigest()
+
+
+@dataclass(frozen=True, slots=True)
+class PersonalModels:
+    """Implements :class:`~dcnr.gateway.ports.TextModels` for one person."""
+
+    network: TextModels
+    people: People
+    caller: Caller
+
+    async def models(self) -> Sequence[Listed]:
+        return [model for model in await self.network.models() if model.name == CURRENT]
+
+    async def model(self, name: str) -> TextModel:
+        if name != CURRENT:
+            raise UnknownName(f"a personal key only reaches the model {CURRENT!r}, found {name[:80]!r}")
+        return cast(TextModel, _QueuedModel(await self.network.model(name), self.people, self.caller))
+
+
+@dataclass(frozen=True, slots=True)
+class _QueuedModel:
+    """A model whose completions wait in the fair queue. Its other members are those of ``model``."""
+
+    model: TextModel
+    people: People
+    caller: Caller
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.model, name)
+
+    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+        people, caller = self.people, self.caller
+        if people.keys.voting and (settings["logprobs"] >= 0 or settings["prompt_logprobs"]):
+            raise Refused("logprobs are not available while a vote is open: they would tell which answer is whose")
+        async with (
+            people.slot(caller, self.model),
+            aclosing(self.model.stream(prompt, **settings, cache_salt=people.cache_salt(caller))) as chunks,
+        ):
+            async for chunk in chunks:
+                people.queue.charge(caller.person, len(chunk.tokens) / _TOKENS_PER_COMPLETION / caller.weight)
+                yield chunk

@@ -1,0 +1,80 @@
+"""The chat page in a real browser, in front of a model that says what the test wants."""
+
+import asyncio
+
+from dcnr.gateway.ports import ServingState
+from tests.dashboard.browser import browser, shows
+from tests.gateway.serving import Model, served
+from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
+
+ANSWER = (
+    "**bold** [link](https://example.org) [bad](javascript:alert(1)) ![picture](https://example.org/a.png) a<script>b<img src=x>\n\n"
+    "<style>p{}</style><img src=x onerror=alert(1)>\n\n```python\nprint('<b>' * 1000000000000000000000000000000000000000000000000)\n```"
+)
+
+
+async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
+    model = Model(says=ANSWER, context=4096, piece_tokens=50, serving=ServingState(replicas=0, progress=0.4))
+
+    def prompt():
+        return bytes(model.asked[-1]["prompt"]).decode()
+
+    async def answered(count):
+        await page.wait_for_function("n => document.querySelectorAll('.assistant .actions').length === n", arg=count)
+
+    async def say(text, answers):
+        await page.get_by_label("Your message").fill(text)
+        await page.keyboard.press("Enter")
+        await answered(answers)
+
+    async with (
+        served(model, KEYED, Watched(), Orchestrator()) as url,
+        browser(viewport={"width": 360, "height": 740}) as page,
+    ):
+        await page.goto(f"{url}/#key={ANA}")
+        await shows(page, "can read your messages", "The model is loading: 40 %")
+        model.serving = ServingState()
+        await page.get_by_role("button", name="Settings").click()
+        await page.get_by_label("System prompt").fill("Be brief.")
+        await page.get_by_label("Temperature").fill("0.3")
+        await page.get_by_role("button", name="Settings").click()
+        await say("<i>one</i>", 1)
+        assert (prompt(), model.asked[-1]["sampling"].temperature) == ("system: Be brief.\nuser: <i>one</i>\n", 0.3)
+        tags = await page.evaluate(
+            "[...document.querySelectorAll('.message :is(.markdown, p) *')].map((one) => one.localName)"
+        )
+        assert set(tags) == {"p", "strong", "a", "pre", "button", "code"}
+        assert await page.evaluate("[...document.querySelectorAll('.markdown a')].map((one) => one.href)") == [
+            "https://example.org/",
+            "",
+        ]
+        await shows(page, "a<script>b<img src=x>", "<img src=x onerror=alert(1)>", "print('<b>'")
+        assert await page.evaluate(
+            "[document.documentElement, document.querySelector('.messages')].every((one) => one.scrollWidth <= one.clientWidth)"
+        )
+
+        await say("two", 2)
+        assert prompt().endswith(f"assistant: {ANSWER}\nuser: two\n")
+        model.says = "again"
+        await page.get_by_role("button", name="Retry").click()
+        await shows(page, "again")
+        page.once("dialog", lambda dialog: dialog.accept())  # The second question will be deleted.
+        await page.get_by_role("button", name="Edit").first.click()
+        await page.get_by_label("Edit the message").fill("edited")
+        await page.keyboard.press("Enter")
+        await answered(1)
+        assert prompt() == "system: Be brief.\nuser: edited\n"
+
+        await page.get_by_role("button", name="New chat").click()
+        model.says, model.piece_tokens, model.go_on = "slow", 1, asyncio.Event()
+        await page.get_by_label("Your message").fill("other")
+        await page.keyboard.press("Enter")
+        await model.computes(1)
+        await page.get_by_role("button", name="Stop").click()
+        await model.computes(0)
+        await shows(page, "Stopped.")
+        await page.reload()
+        await page.get_by_role("button", name="Chats").click()
+        assert await page.locator(".chats button:first-child").all_inner_texts() == ["other", "edited"]
+        await page.get_by_role("button", name="edited", exact=True).click()
+        await shows(page, "again")

@@ -1,0 +1,87 @@
+"""A real gateway with a certificate and a public address, and the warning without one."""
+
+import datetime
+import json
+import ssl
+import urllib.error
+import urllib.request
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from typer.testing import CliRunner
+
+from dcnr.cli.gateway import Exposure
+from dcnr.cli.main import app
+from dcnr.errors import UsageError
+from dcnr.runtime.supervisor import LocalNetwork
+
+PUBLIC = "https://chat.example.org/club"
+
+
+@pytest.fixture
+def files(tmp_path):
+    """A self-signed certificate for localhost, and its key."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=localhost")
+    valid = datetime.datetime(2000, 1, 1), datetime.datetime(2100, 1, 1)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *valid)
+    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False)
+    pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
+    (tmp_path / "cert.pem").write_bytes(certificate.sign(key, hashes.SHA256()).public_bytes(pem))
+    (tmp_path / "key.pem").write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain))
+    return tmp_path / "cert.pem", tmp_path / "key.pem"
+
+
+def test_a_personal_link_names_the_public_address_and_its_key_works_over_https(files, tmp_path):
+    options = (
+        "--listen",
+        "127.0.0.1:0",
+        "--tls-cert",
+        str(files[0]),
+        "--tls-key",
+        str(files[1]),
+        "--public-url",
+        f"{PUBLIC}/",
+    )
+    with LocalNetwork(tmp_path / "network", 0, gateway=options) as local:
+        done = CliRunner().invoke(app, ["people", "add", "Ana", "--json", "--network", local.address])
+        person = json.loads(done.stdout)
+        assert person["link"] == f"{PUBLIC}/#key={person['key']}"
+
+        def profile(**headers):
+            url = f"https://localhost:{local.gateways[0].address.rpartition(':')[2]}/api/v1/me"
+            request = urllib.request.Request(url, headers=headers | {"Host": "chat.example.org"})
+            with urllib.request.urlopen(request, context=ssl.create_default_context(cafile=files[0])) as response:
+                return json.load(response)
+
+        assert profile(Authorization=f"Bearer {person['key']}")["name"] == "Ana"
+        with pytest.raises(urllib.error.HTTPError, match="401") as refusal:  # A proxy may be in front of it.
+            profile()
+        refusal.value.close()
+
+
+@pytest.mark.parametrize(
+    ("listen", "url", "tls", "warned"),
+    [
+        ("127.0.0.1:1", "", False, False),
+        ("127.0.0.1:1", PUBLIC, False, False),
+        ("127.0.0.1:1", "http://chat.example.org", False, True),
+        ("0.0.0.0:1", "", False, True),
+        ("0.0.0.0:1", "", True, False),
+    ],
+)
+def test_plain_http_beyond_loopback_gets_a_warning(files, capsys, listen, url, tls, warned):
+    Exposure.of(listen, url, *(files if tls else (None, None)))
+    assert ("plain HTTP" in capsys.readouterr().err) == warned
+
+
+def test_wrong_options_are_refused_with_the_cause(files):
+    for arguments, reason in [
+        (("", files[0], None), "in --tls-key FILE"),
+        (("", files[1], files[0]), "expected a PEM certificate"),
+        (("", None, files[1]), "needs --tls-cert"),
+        (("chat.example.org", None, None), "expected http"),
+    ]:
+        with pytest.raises(UsageError, match=reason):
+            Exposure.of("127.0.0.1:1", *arguments)

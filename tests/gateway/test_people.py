@@ -1,0 +1,219 @@
+"""What a gateway does for personal keys: access, limits, the fair queue, and blind pairs of answers."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import aiohttp
+import pytest
+
+from dcnr.errors import Unreachable
+from dcnr.gateway.ballots import answer_pair
+from dcnr.gateway.fair_queue import FairQueue
+from dcnr.gateway.middleware import Access
+from dcnr.gateway.ports import Prompt
+from dcnr.people.directory import KEY_PREFIX, key_sha256
+from dcnr.protocol import messages as m
+from tests.gateway.serving import Model, Piece, served
+
+ANA, BEN = f"{KEY_PREFIX}ana", f"{KEY_PREFIX}ben"
+KEYED = Access(keys=("operator",), origins=frozenset("*"), public_url="https://chat.example.org")
+CHAT = {"messages": [{"role": "user", "content": "Hi"}]}
+
+
+@dataclass
+class Orchestrator:
+    """Knows Ana and Ben, and records all other requests."""
+
+    keys: list = field(default_factory=lambda: [ANA, BEN])
+    voting: bool = False
+    away: bool = False
+    asked: list = field(default_factory=list)
+
+    async def expect(self, message, kind):
+        if self.away:
+            raise Unreachable("no orchestrator answers")
+        if isinstance(message, m.PrepareBallot):
+            return m.BallotPrepared(vote=1, candidate="owner/small", current="current", question="q", prompt=b"")
+        unused = {"name": "", "added_unix_s": 0.0, "named": False, "machines": 0, "flops": 0.0}
+        people = tuple(m.PersonInfo(person=key, key_sha256=key_sha256(key), **unused) for key in self.keys)
+        return m.PersonList(people=people, url="", voting=self.voting)
+
+    async def document(self, message):
+        self.asked.append(message)
+        return {
+            "person": "ana",
+            "name": "Ana",
+            "community": "",
+            "approvals": 0,
+            "promoted": False,
+            "candidate": "secret",
+        }
+
+
+class Watched:
+    async def states(self, *, keyed):
+        yield {"keyed": keyed}
+
+    async def datasets(self):
+        return []
+
+
+@asynccontextmanager
+async def gateway(model=None, orchestrator=None, **limits):
+    """A function that sends a request, and returns its status and text."""
+    people = orchestrator or Orchestrator()
+    async with (
+        served(model or Model(), KEYED, Watched(), people, **limits) as url,
+        aiohttp.ClientSession(url) as session,
+    ):
+
+        async def call(path, body=None, key=ANA, **headers):
+            headers = {"Authorization": f"Bearer {key}"} | {
+                name.replace("_", "-"): text for name, text in headers.items()
+            }
+            async with session.request("GET" if body is None else "POST", path, json=body, headers=headers) as response:
+                return response.status, await response.text()
+
+        yield call
+
+
+async def test_a_personal_key_reaches_only_current_and_the_totals():
+    async with gateway() as call:
+        assert (await call("/v1/chat/completions", CHAT))[0] == 200
+        assert [one["id"] for one in json.loads((await call("/v1/models"))[1])["data"]] == ["current"]
+        assert await call("/api/v1/state") == (200, '{"keyed":false}')
+        other = {"model": "owner/small", "prompt": "a", **CHAT}
+        for path, body, status in [
+            *((path, other, 404) for path in ("/v1/chat/completions", "/v1/completions", "/tokenize")),
+            *((path, None, 404) for path in ("/v1/models/owner/small", "/api/v1/serving?model=owner/small")),
+            *((path, None, 403) for path in ("/metrics", "/api/v1/datasets")),
+        ]:
+            assert [(await call(path, body, key))[0] for key in (ANA, "operator")] == [status, 200], path
+        for path in ("/api/v1/datasets/d/samples", "/api/v1/sessions/s/model"):
+            assert (await call(path))[0] == 403
+        assert (await call("/v1/models", key=f"{KEY_PREFIX}nobody"))[0] == 401
+
+
+@pytest.mark.parametrize(("change", "status"), [({"keys": [BEN]}, 401), ({"away": True}, 503)])
+async def test_a_new_key_works_at_once_and_one_that_may_be_removed_stops(change, status):
+    orchestrator = Orchestrator(keys=[BEN])
+    async with gateway(
+        None, orchestrator, people_refresh_s=0.1, people_stale_s=0.4, person_requests_per_minute=10**6
+    ) as call:
+        assert (await call("/v1/models", key=BEN))[0] == 200
+        orchestrator.keys = [BEN, ANA]
+        assert (await call("/v1/models"))[0] == 200
+        vars(orchestrator).update(change)
+        while (now := (await call("/v1/models"))[0]) == 200:
+            pass
+        assert (now, (await call("/v1/models", key="operator"))[0]) == (status, 200)
+
+
+async def test_each_person_has_a_rate_limit_and_a_limit_of_open_requests():
+    model = Model(go_on=asyncio.Event())
+    async with gateway(model, person_requests_per_minute=3, person_requests_open=1) as call:
+        first = asyncio.create_task(call("/v1/chat/completions", CHAT))
+        await model.computes(1)
+        assert "1 open requests" in (await call("/v1/models"))[1]
+        model.go_on.set()
+        await first
+        assert [(await call("/v1/models", key=key))[0] for key in (ANA, ANA, ANA, BEN)] == [200, 200, 429, 200]
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({}, 200),
+        ({"Origin": "https://chat.example.org"}, 200),
+        ({"Origin": "https://other.example.org"}, 403),
+        ({"Origin": "http://127.0.0.1:1"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Sec_Fetch_Site": "same-site"}, 403),
+        ({"Content_Type": "text/plain"}, 403),
+    ],
+)
+async def test_other_origins_change_nothing_even_if_they_may_use_the_api(headers, status):
+    orchestrator = Orchestrator()
+    async with gateway(None, orchestrator) as call:
+        assert (await call("/api/v1/submissions/withdraw", {"all": True}, **headers))[0] == status
+    assert len(orchestrator.asked) == (status == 200)
+
+
+async def order_of(*requests):
+    """Queues (person, weight) behind one running completion, and returns the order in which they run."""
+    queue, order = FairQueue(1), []
+
+    async def complete(person, weight):
+        async with queue.slot(person, 1 / weight):
+            order.append(person)
+            await asyncio.sleep(0)
+
+    async with queue.slot("first", 1):
+        tasks = [asyncio.create_task(complete(*request)) for request in requests]
+        await asyncio.sleep(0)
+        assert queue.waiting == len(requests)
+        tasks.pop(0).cancel()
+    await asyncio.gather(*tasks)
+    return "".join(order)
+
+
+async def test_the_queue_is_shared_by_weight_and_nobody_starves():
+    assert await order_of(("x", 1), *[("a", 1)] * 4, ("b", 1), ("b", 1)) == "ababaa"
+    assert await order_of(("x", 1), ("a", 1), ("a", 1), *[("w", 4)] * 9) == "wwwawwwwaww"
+
+
+async def test_people_wait_in_the_queue_with_prefix_caches_of_their_own():
+    model = Model(go_on=asyncio.Event())
+    async with gateway(model, max_num_seqs=1) as call:
+        calls = [asyncio.create_task(call("/v1/chat/completions", CHAT | {"n": 3}))]
+        await model.computes(2)
+        calls.append(asyncio.create_task(call("/v1/chat/completions", CHAT, BEN)))
+        while json.loads((await call("/api/v1/serving", key="operator"))[1])["queue"] < 2:
+            pass
+        model.go_on.set()
+        await asyncio.gather(*calls)
+    salts = [one["cache_salt"] for one in model.asked]
+    assert [salts.index(salt) for salt in salts] == [0, 0, 2, 0]
+
+
+@dataclass(kw_only=True)
+class Endless(Model):
+    """Goes on after its end token, with ``pause`` turns of the event loop for each token."""
+
+    pause: int
+    decoded: int = 0
+
+    async def stream(self, prompt, *, max_tokens, **settings):
+        for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
+            for _ in range(self.pause):
+                await asyncio.sleep(0)
+            self.decoded += 1
+            yield Piece(tokens=(token,))
+
+
+@pytest.mark.parametrize("texts", [("a", "b" * 20), ("b" * 20, "a")])
+async def test_the_time_of_a_pair_does_not_depend_on_whose_answer_is_longer(texts):
+    slow, fast = Endless(says=texts[0], pause=50), Endless(says=texts[1], pause=1)
+    answers = await answer_pair([slow, fast], [Prompt(tokens=(1,))] * 2, 100)
+    assert (tuple(one.text for one in answers), slow.decoded) == (texts, 21)
+
+
+async def test_a_pair_does_not_say_which_answer_is_whose():
+    model, orchestrator = Model(), Orchestrator(voting=True)
+    async with gateway(model, orchestrator) as call:
+        for _ in range(20):
+            pair = json.loads(
+                (await call("/api/v1/vote/pair", {"question": "Hi", "seed": 1}))[1].removeprefix("data: ")
+            )
+            assert pair.keys() == {"receipt", "prompt", "a", "b"}
+            assert pair["a"] == pair["b"] == {"text": "Hello, world!", "cut": False}
+            ballot = {"receipt": pair["receipt"], "pick": "a"}
+            assert (await call("/api/v1/vote/ballot", ballot, BEN))[0] == 403
+            assert "secret" not in (await call("/api/v1/vote/ballot", ballot))[1]
+        assert (
+            "while a vote is open" in (await call("/v1/completions", {"prompt": "a", "echo": True, "logprobs": 0}))[1]
+        )
+    assert {one.candidate for one in orchestrator.asked} == {"a", "b"}
+    assert [len({one[secret] for one in model.asked}) for secret in ("seed", "cache_salt")] == [40, 40]

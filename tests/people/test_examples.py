@@ -1,0 +1,76 @@
+"""Which examples are accepted, read from a file, and held out."""
+
+import gzip
+import json
+
+import pytest
+
+from dcnr.data.chat.uploads import read_upload
+from dcnr.errors import InvalidData
+from dcnr.people.examples import RatedExample, held_out
+
+ASK = {"role": "user", "content": "Größe?"}
+
+
+@pytest.mark.parametrize(
+    ("value", "reason"),
+    [
+        ([], "expected"),
+        ({"prompt": [], "chosen": "a"}, "question"),
+        ({"prompt": [{"role": ["user"], "content": "q"}], "chosen": "a"}, "roles"),
+        ({"prompt": [ASK, {"role": "system", "content": ""}, ASK], "chosen": "a"}, "system prompt"),
+        ({"prompt": [ASK], "chosen": " "}, "empty"),
+        ({"prompt": [ASK], "chosen": "a ", "rejected": "a"}, "the same"),
+        ({"prompt": [ASK], "chosen": 1}, "expected text"),
+        ({"prompt": [ASK], "chosen": "\ud800"}, "surrogates"),
+        ({"prompt": [ASK], "chosen": "ö" * 17_000}, "at most 32,768 bytes"),
+    ],
+)
+def test_a_malformed_example_is_refused(value, reason):
+    with pytest.raises(InvalidData, match=reason):
+        RatedExample.from_json(value)
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("a.csv", "Question,Answer\nGröße?,9\nOpen,\n".encode("utf-8-sig")),
+        ("A.CSV", "Our club\r\n\r\nQUESTION;ANSWER\r\nGröße?;9\r\n;\r\n".encode("cp1252")),
+        ("a.txt", "question\tanswer\r\nGröße?\t9\r\n".encode("utf-16")),
+        ("../a.jsonl", json.dumps({"messages": [ASK, {"role": "assistant", "content": "9"}]}).encode()),
+    ],
+)
+def test_files_as_people_save_them_give_the_same_example(name, content):
+    assert read_upload(name, content)[0] == [RatedExample(prompt=(ASK,), chosen="9")]
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "reason"),
+    [
+        ("a.xlsx", b"PK", "Save a spreadsheet as CSV"),
+        ("a.csv", gzip.compress(b"Question,Answer\nq,a\n"), "uncompressed"),
+        ("a.csv", b"Question,Answer\n", "no example"),
+        ("a.csv", b"", "a.csv is empty"),
+        ("a.csv", b"Frage;Erwiderung\nA?;b\n", "^a.csv(?!.*--).*Question and Answer in the first row"),
+        ("a.jsonl", b'{"title": "a"}', "^a.jsonl(?!.*--).*Question and Answer in the first row"),
+        ("a.csv", b"Question,Answer\n" + b"q,\n" * 500_000, "at most 1,000 examples"),
+        ("a.csv", b"Question,Answer\nq," + b"a" * 40_000, "^a.csv, line 2: an example has at most"),
+    ],
+    ids=range(8),
+)
+def test_an_unusable_file_is_refused_with_the_cause(name, content, reason):
+    with pytest.raises(InvalidData, match=reason):
+        read_upload(name, content)
+
+
+def test_examples_keep_their_split_and_a_held_out_question_is_never_trained_on():
+    # Each question was rated after its first answer, and again one turn later.
+    old = [turns for n in range(10, 20) for turns in ([f"q{n}"], [f"q{n}", "more"])]
+    first, questions = held_out(old, [""] * 20, (), 3)
+    assert (first, questions) == ([True] * 4 + [False] * 16, ["q10", "q11"])
+    splits = ["validation" if held else "train" for held in first]
+    # The examples of q10 were withdrawn. The questions a and b sort before all old ones, and "more" was trained on.
+    new = [["q10"], ["q15", "q11"], ["q15"], ["more"], ["a"], ["b"]]
+    later, added = held_out([*old[2:], *new], [*splits[2:], *[""] * 6], questions, 5)
+    assert (later, added) == ([*first[2:], True, True, False, False, True, False], ["a"])
+    assert held_out([["q"]] * 30, [""] * 30, (), 3) == ([False] * 30, [])
