@@ -116,7 +116,10 @@ def test_every_command_and_option_exists() -> None:
 
 def all_options(command: Any) -> set[str]:
     inner = [option for c in getattr(command, "commands", {}).values() for option in all_options(c)]
-    return {*inner, *(option for parameter in command.params for option in parameter.opts)}
+    return {
+        *inner,
+        *(option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)),
+    }
 
 
 def test_every_option_that_is_named_alone_exists() -> None:
