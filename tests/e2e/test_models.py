@@ -18,6 +18,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.huggingface import read_pretrained
+from dcnr.membership.names import Names
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
 from tests.hub_server import Hub
@@ -194,7 +195,7 @@ def test_an_imported_model_is_shown_by_the_name_that_was_typed(
     assert NAME in next(line for line in models.splitlines() if line.startswith(imported["network"][:12]))
     assert told(invoke("session", "show", again, "--json"))[0]["network_name"] == generated
     with dcnr.connect(local.address) as net:
-        row = WatchedRun(net.session(tuned).info(), 10).row()
+        row = WatchedRun(net.session(tuned).info(), 10).row(Names(()))
     assert (row["name"], row["model"], row["settings"]["began with"]) == (NAME, NAME, f"release {NAME}")
     told(invoke("session", "delete", again, "--json"))
 

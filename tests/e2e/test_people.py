@@ -150,6 +150,12 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
     await run("charter", "propose", "--vote")
     ana, ben, cem = [await run("people", "add", name, "--json") for name in ("Ana", BEN, "Cem")]
     assert ana["key"].encode() not in texts_in(store)
+    assert "no person 'Bob'" in await run("invite", "--for", "Bob", code=2)
+    await run("invite", "--for", BEN)
+    with dcnr.connect(local.address) as net:  # The network's own PNodes stand in for those that would join.
+        net.tie_invite(BEN, next(one.invite for one in net.invites().invites if one.joined))
+    listed = [line.split()[-2] for line in (await run("people", "list")).splitlines()[1:]]
+    assert listed == ["0", "2", "0"]
 
     async with browser(viewport={"width": 360, "height": 740}) as page:
         page.on("dialog", lambda dialog: dialog.accept())
@@ -188,6 +194,7 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         await page.get_by_text(f"List {ballots} ballots").click()
         await shows(page, "3 (you)", f"All {ballots - 3} of your ballots are in the tally")
         await fits(page, "tally")
+        assert "next: dcnr model promote v1" in await run("vote", "show")
         tally = await run("vote", "show", "--json")
         assert (len(tally["ballots"]), tally["voters"], tally["electorate"]) == (ballots, 3, 3)
 
@@ -195,7 +202,7 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         await visit(page, cem, "releases")
         await page.get_by_role("link", name="v1").click()
         await shows(page, "community-v1, handle", "1 unnamed person", BEN, "at step 24", "number 1, won")
-        await shows(page, "checked by other machines", "unnamed machine", "Recipe")
+        await shows(page, "checked by other machines", "Machines lent by", "Recipe")
         await fits(page, "provenance")
         await run("model", "export-hf", "v1", tmp_path / "v1")
         card = (tmp_path / "v1" / "README.md").read_text()

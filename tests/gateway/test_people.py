@@ -8,10 +8,12 @@ from dataclasses import dataclass, field
 import aiohttp
 import pytest
 
+from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.gateway.ballots import answer_pair
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.middleware import Access
+from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.ports import Prompt
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
@@ -36,8 +38,11 @@ class Orchestrator:
             raise Unreachable("no orchestrator answers")
         if isinstance(message, m.PrepareBallot):
             return m.BallotPrepared(vote=1, candidate="owner/small", current="current", question="q", prompt=b"")
-        unused = {"name": "", "added_unix_s": 0.0, "named": False, "machines": 0, "flops": 0.0}
-        people = tuple(m.PersonInfo(person=key, key_sha256=key_sha256(key), **unused) for key in self.keys)
+        unused = {"name": "", "added_unix_s": 0.0, "named": False, "machines": 0}
+        people = tuple(
+            m.PersonInfo(person=key, key_sha256=key_sha256(key), flops=5.0 * (key == BEN), **unused)
+            for key in self.keys
+        )
         return m.PersonList(people=people, url="", voting=self.voting)
 
     async def document(self, message):
@@ -157,6 +162,11 @@ async def order_of(*requests):
         tasks.pop(0).cancel()
     await asyncio.gather(*tasks)
     return "".join(order)
+
+
+async def test_validated_work_raises_the_weight_up_to_a_limit():
+    keys = PersonalKeys(Orchestrator(), LIMITS)
+    assert [(await keys.authenticate(key)).weight for key in (ANA, BEN)] == [1, 4]
 
 
 async def test_the_queue_is_shared_by_weight_and_nobody_starves():

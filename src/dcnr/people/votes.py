@@ -6,13 +6,15 @@ import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.model.graph import json_bytes
 from dcnr.people import sequential
 from dcnr.people.log import Entry, LogState
-from dcnr.session.release import Release
+
+if TYPE_CHECKING:  # `dcnr --help` imports this module.
+    from dcnr.session.release import Release
 
 QUOTA, QUOTA_MOST = 20, 100
 """Default and largest number of ballots per person."""

@@ -66,7 +66,7 @@ async def _continue(store: Store, lineage: Lineage, peer: PeerId, tell: Callable
 
 async def _age(store: Store) -> str:
     stamp = await read(store, markers.COPIED) or b""
-    what = "steps, sessions, datasets, releases, members, exclusions and charters"
+    what = "steps, sessions, datasets, releases, members, exclusions, charters, people, submissions and ballots"
     if not stamp.isdigit():
         return f"The copy was never complete, so any {what} may be missing"
     when = datetime.fromtimestamp(int(stamp), UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
