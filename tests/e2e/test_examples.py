@@ -194,7 +194,9 @@ def test_convolutions_on_three_pnodes_tell_digits_apart_better() -> None:
     pytest.importorskip("sklearn")
     printed = printed_by("images.py")
     hosted = re.findall(r"^PNode \w+ has (.+)$", printed, re.MULTILINE)
-    assert len(hosted) == 3, printed
+    # Two convolutions have 95 % of the FLOPs. Whether a third stage is worth its link depends on the measured speeds.
+    large = [{"conv2d_2", "conv2d_3"} & set(vnodes.split(", ")) for vnodes in hosted]
+    assert sorted(map(len, large)) in ([1, 1], [0, 1, 1]), printed
     assert sorted(vnode for vnodes in hosted for vnode in vnodes.split(", ") if "conv" in vnode) == [
         "conv2d",
         "conv2d_2",
