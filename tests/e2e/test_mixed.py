@@ -41,7 +41,7 @@ def command(*arguments):
 
 
 class Club:
-    """A test community whose volunteers run `dcnr join`."""
+    """A test community. Its volunteers run `dcnr pnode`, because the low priority of `dcnr join` starves them beside other tests."""
 
     def __init__(self, processes, stack):
         self.processes, self._stack, self.joined = processes, stack, {}
@@ -49,11 +49,11 @@ class Club:
         self.invite = json.loads(command("invite", "--uses", "9", "--json", "--network", self.address))["invite"]
         self.net = stack.enter_context(dcnr.connect(self.address))
 
-    def join(self, name, kernels, *options):
+    def join(self, name, kernels, *options, command=("pnode", "--bootstrap")):
         variables = {key: value for key, value in os.environ.items() if key != OFFER_PORTABLE} | kernels
         home = self.processes.folder / name
         log = self._stack.enter_context(open(f"{home}.log", "w"))  # noqa: SIM115
-        arguments = "join", self.invite, "--home", home, "--name", name, "--listen", "127.0.0.1:0", *options
+        arguments = *command, self.invite, "--home", home, "--name", name, "--listen", "127.0.0.1:0", *options
         self.joined[name] = process = subprocess.Popen(
             [sys.executable, "-m", "dcnr.cli.main", *arguments], env=variables, stdout=log, stderr=log
         )
@@ -161,7 +161,7 @@ def test_a_mixed_session_admits_every_class_and_a_gpu_and_finds_a_liar(club):
 @pytest.mark.trial
 @pytest.mark.timeout(400)
 def test_a_group_follows_the_kernels_of_its_leader(club):
-    club.join("leader", NATIVE, "--lead", "127.0.0.1:0")
+    club.join("leader", NATIVE, "--lead", "127.0.0.1:0", command=["join"])
     log = club.processes.folder / "leader.log"
     until(lambda: "--group " in log.read_text())
     group = log.read_text().partition("--group ")[2].split()[0]
