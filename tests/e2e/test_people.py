@@ -169,7 +169,7 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         await page.get_by_label("Name me").check()
 
         options = ("--lora", "--name", "week", "--steps", 24, "--lr", 0.02, "--batch-size", 4, "--eval-every", 12)
-        trained = await run("train", "current", "--data", "community", *options)
+        trained = await run("train", "current", "--data", "community", *options, "--checkpoint-every", 12)
         assert "community-v1: 22 approved examples, of which 3 are held out" in trained
         assert "\x1b[2J" not in trained
         assert "demands a vote" in await run("model", "promote", "week", "--name", "v1", code=1)
@@ -230,3 +230,11 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
             pass
         await page.goto(cem["link"])
         await shows(page, "ask for a new link")
+
+    renewed = await run("people", "renew", "Ana", "--json")
+    while (await call(ana, "v1/models"))[0] != 401:
+        pass
+    assert (await call(renewed, "v1/models"))[0] == 200
+    assert (await run("vote", "open", "week@12", "--name", "half", "--json"))["outcome"] == "open"
+    assert (await run("vote", "close", "--json"))["outcome"] == "closed"
+    assert "has not won vote 2" in await run("model", "promote", "half", code=1)

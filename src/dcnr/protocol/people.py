@@ -243,3 +243,27 @@ class GetProvenance(Message):
     """Name or id of the release; '' = a list of the releases in place of one's provenance."""
     promoted_only: bool = False
     """Whether releases that never were current count as unknown."""
+
+
+PeopleRequest = (
+    ChangePerson
+    | ListPeople
+    | ListPersonalKeys
+    | AnnounceGateway
+    | GetProfile
+    | SetConsent
+    | SubmitExamples
+    | WithdrawExamples
+    | ListSubmissions
+    | ReviewSubmission
+    | ListApproved
+    | RecordDataset
+    | FreezeCandidate
+    | OpenVote
+    | CloseVote
+    | GetTally
+    | PrepareBallot
+    | CastBallot
+    | GetProvenance
+)
+"""The requests of this module, without their replies."""

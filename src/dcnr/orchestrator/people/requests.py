@@ -161,7 +161,8 @@ class People:
             return dict.fromkeys(peers, OWNER)
         owners = {invite: one.id for one in self._directory.state.people.values() for invite in one.invites}
         peers = list(peers) if owners else []
-        unknown = [peer for peer in peers if self._invites.get(peer) in (None, *self._revoked)]
+        revoked = self._revoked
+        unknown = [peer for peer in peers if peer not in self._invites or self._invites[peer] in revoked]
         members = await concurrently(self._effects, lambda peer: admissions.member(PeerId(peer)), unknown)
         self._invites |= {peer: invite for peer, (_, invite) in zip(unknown, members, strict=True)}
         return {peer: owners[self._invites[peer]] for peer in peers if self._invites[peer] in owners}

@@ -156,8 +156,7 @@ class Clients:
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
         """Answers a client request; ``None`` = the response is sent separately. Raises :class:`DCNRError` to refuse the request."""
-        of_people = type(message).__module__ == m.Document.__module__
-        if not (of_people or isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork)):
+        if not isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork | m.PeopleRequest):
             return await self._answer(request, message)
         # These requests change nothing or may be repeated, so they can be refused while they wait for a stalled store. A timeout would not name the cause.
         effects, pending = self._effects, True
@@ -235,8 +234,10 @@ class Clients:
             case m.Forward(target=target):
                 await sessions.all_fresh()
                 self._serving.forward(request, message, await self._weights_of(target, self._served))
-            case _:
+            case _ if isinstance(message, m.PeopleRequest):
                 return await self._people.answer(message)
+            case _:
+                raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
         return None
 
     async def _read_missing_releases(self) -> None:
