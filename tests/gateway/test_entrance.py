@@ -13,7 +13,7 @@ from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.gateway.middleware import Access, RequestGuard
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.text_stream import TextChunk
 from tests.gateway.serving import Model, asked, events, post, served
 
 CHAT = "/v1/chat/completions"

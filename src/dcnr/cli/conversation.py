@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
-from dcnr.gateway.responses import CompletionParams, TextChunk, complete
+from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
 from dcnr.inference.sampling_defaults import own_sampling
 
 FALLBACK_SAMPLING = {"temperature": 0.8}

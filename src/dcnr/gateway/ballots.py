@@ -26,7 +26,7 @@ from dcnr.gateway.generation import EventStream, event, gateway_of
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import Prompt, TextModel
-from dcnr.gateway.responses import TextChunk, interleave
+from dcnr.gateway.text_stream import TextChunk, interleave
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
 from dcnr.people.directory import OWNER

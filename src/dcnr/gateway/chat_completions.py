@@ -8,10 +8,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from dcnr.gateway.generation import ResponseFormat, gateway_of, read_generation, read_request, respond
+from dcnr.gateway.generation import ChoiceFormat, gateway_of, read_generation, read_request, respond
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.ports import Tokenizer
-from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import finite, token_text
 
 
@@ -40,10 +40,10 @@ async def _chat(request: Request) -> Response:
         content = {"content": part.text} if part.text or first else {}
         return choice(number, part, {"delta": ({"role": "assistant"} if first else {}) | content})
 
-    response_format = ResponseFormat(
+    choice_format = ChoiceFormat(
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
-    return await respond(request, generation, response_format)
+    return await respond(request, generation, choice_format)
 
 
 def _entries(tokenizer: Tokenizer, part: TextChunk) -> list[dict[str, Any]]:

@@ -11,10 +11,10 @@ from starlette.routing import Route
 
 from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.generation import ResponseFormat, gateway_of, read_generation, read_request, respond
+from dcnr.gateway.generation import ChoiceFormat, gateway_of, read_generation, read_request, respond
 from dcnr.gateway.messages import fewest_tokens
 from dcnr.gateway.ports import TextModel, Tokenizer
-from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import finite, read_tokens, token_text
 from dcnr.protocol.inference import TokenLogprobs
 
@@ -39,14 +39,14 @@ async def _complete(request: Request) -> Response:
         prompt_logprobs=echo and scored,
     )
     texts = [_Formatter(model.tokenizer, params.prompt, echo=echo, scored=scored) for params in generation.completions]
-    response_format = ResponseFormat(
+    choice_format = ChoiceFormat(
         prefix="cmpl",
         kind="text_completion",
         chunk_kind="text_completion",
         choice=lambda number, part: texts[number].choice(number, part),
         chunk=lambda number, part, first: texts[number].choice(number, part),
     )
-    return await respond(request, generation, response_format)
+    return await respond(request, generation, choice_format)
 
 
 async def _read_prompts(fields: Fields, model: TextModel, most: int) -> list[tuple[int, ...]]:

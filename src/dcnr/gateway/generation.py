@@ -21,7 +21,7 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
-from dcnr.gateway.responses import CompletionParams, TextChunk, complete, interleave
+from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete, interleave
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
@@ -190,7 +190,7 @@ def _read_stop_tokens(fields: Fields, limits: Limits, model: TextModel) -> tuple
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ResponseFormat:
+class ChoiceFormat:
     """The JSON format of one endpoint's responses."""
 
     prefix: str
@@ -205,21 +205,21 @@ class ResponseFormat:
     """Builds a streamed entry of ``choices`` from its index, a chunk, and whether that is the first."""
 
 
-async def respond(request: Request, generation: GenerationRequest, response_format: ResponseFormat) -> Response:
+async def respond(request: Request, generation: GenerationRequest, choice_format: ChoiceFormat) -> Response:
     """Generates all completions of a request, as JSON or as server-sent events. Raises the errors of :meth:`TextModel.stream`."""
-    reply = _ResponseWriter(gateway_of(request), generation, response_format)
+    reply = _ResponseWriter(gateway_of(request), generation, choice_format)
     return EventStream(reply.events()) if generation.stream else JSONResponse(await reply.whole())
 
 
 class _ResponseWriter:
-    def __init__(self, gateway: Gateway, generation: GenerationRequest, response_format: ResponseFormat) -> None:
-        self._gateway, self._generation, self._format = gateway, generation, response_format
+    def __init__(self, gateway: Gateway, generation: GenerationRequest, choice_format: ChoiceFormat) -> None:
+        self._gateway, self._generation, self._format = gateway, generation, choice_format
         self._began = time.monotonic()
         self._tokens = self._cached = 0
         self._fingerprint: str | None = None
         self._untrusted: frozenset[str] = frozenset()
         self._head = {
-            "id": f"{response_format.prefix}-{secrets.token_hex(12)}",
+            "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
             "created": int(time.time()),
             "model": generation.name,
         }

@@ -13,7 +13,7 @@ from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
-from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.text_stream import TextChunk
 from dcnr.membership.names import invented
 from dcnr.protocol.inference import LENGTH
 from dcnr.runtime.terminal import strip_controls

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.gateway.responses import CompletionParams, complete
+from dcnr.gateway.text_stream import CompletionParams, complete
 from dcnr.inference.detokenizer import StopStrings
 from dcnr.protocol.inference import Sampling
 from tests.gateway.serving import Model
