@@ -246,6 +246,8 @@ class Limits:
     http_stop_texts: int = 16
     http_stop_characters: int = 500
     """Length of the longest of a request's ``http_stop_texts`` stop strings. They are searched for after each token."""
+    http_tools: int = 128
+    """Most tools in one request to a gateway: as many as OpenAI allows."""
     http_logprobs: int = 20
     """Most top log probabilities per token that a request to a gateway may ask for: as many as OpenAI allows."""
     http_silence_s: float = 5.0
@@ -285,7 +287,7 @@ class Limits:
     template_cpu_s: float = 2.0
     """CPU time limit for rendering a chat template. Published ones take milliseconds."""
     template_memory_bytes: int = 512 << 20
-    """Memory of the process that runs chat templates, of which Python takes up to 100 MB."""
+    """Memory of a process that runs chat templates or compiles a grammar, of which Python takes up to 100 MB."""
     template_characters: int = 2_000_000
     """Longest prompt that a chat template makes: 400,000 tokens."""
     token_ttl_s: float = 600.0
@@ -360,6 +362,18 @@ class Limits:
     """Most inference requests at a PNode, running and waiting. The last one waits for minutes already."""
     max_stop_tokens: int = 64
     """Most stop tokens of an inference request. Models have up to five."""
+    max_logit_bias: int = 1024
+    """Most tokens in a request's ``logit_bias``. Each step of a split model sends them through all pipeline stages."""
+    grammar_bytes: int = 256 << 10
+    """Largest grammar of a request, with all its JSON schemas but without their descriptions. Receipts and audits carry it."""
+    schema_depth: int = 20
+    """Deepest nesting of subschemas in a JSON schema. OpenAI allows 10."""
+    schema_subschemas: int = 5000
+    """Most subschemas in a JSON schema: as many as OpenAI allows properties."""
+    grammar_cpu_s: float = 1.0
+    """CPU time in which a gateway must compile a request's grammar. Usual ones take milliseconds."""
+    replica_grammar_cpu_s: float = 10.0
+    """CPU time in which a PNode must compile a grammar. It may be much slower than the gateway that has accepted it."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
     stream_interval_s: float = 0.05

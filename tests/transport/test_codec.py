@@ -39,6 +39,10 @@ def _value(hint: Any, random: Random) -> Any:
     """One of this type, often an extreme one."""
     while hasattr(hint, "__supertype__"):
         hint = hint.__supertype__
+    if type(None) in typing.get_args(hint):
+        hint = random.choice(typing.get_args(hint))
+        if hint is type(None):
+            return None
     if typing.get_origin(hint) is tuple:
         arguments = typing.get_args(hint)
         if arguments[-1] is Ellipsis:

@@ -71,13 +71,13 @@ def chat(
         "min_p": min_p,
         "repetition_penalty": repetition_penalty,
     }
-    with _network(network) as address:
+    with running_network(network, "this conversation") as address:
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
         from dcnr.roles.client import connect
 
         with connect(address) as net:
-            target = with_hub(net, name or _default_model(net), yes, CONTEXT)
+            target = with_hub(net, name or default_model(net), yes, CONTEXT)
         settings = ChatSettings(
             system=system,
             max_tokens=max_tokens,
@@ -94,7 +94,7 @@ def chat(
 
 
 @contextmanager
-def _network(given: str | None) -> Iterator[str]:
+def running_network(given: str | None, purpose: str) -> Iterator[str]:
     """Yields the address of a network. If none runs, starts one for the duration of the block, in the home folder of `dcnr up`."""
     try:
         address = find_network(given)
@@ -106,7 +106,7 @@ def _network(given: str | None) -> Iterator[str]:
     from dcnr.runtime.supervisor import LocalNetwork
     from dcnr.system.memory import available_bytes
 
-    warn("no network is running on this machine: starting one for this conversation")
+    warn(f"no network is running on this machine: starting one for {purpose}")
     home = state_folder() / "up"
     # Not at a low priority, because a person waits for it. Sessions that resume meanwhile yield the processor to inference.
     local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()))
@@ -114,7 +114,7 @@ def _network(given: str | None) -> Iterator[str]:
         yield local.address
 
 
-def _default_model(net: Client) -> str:
+def default_model(net: Client) -> str:
     """Returns the model for ``dcnr chat`` if none is named: the release promoted last if it has a tokenizer, else :data:`DEFAULT`."""
     from dcnr.session.release import CURRENT
 

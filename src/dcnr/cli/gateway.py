@@ -43,6 +43,28 @@ TlsCertOption = Annotated[
 TlsKeyOption = Annotated[
     Path | None, typer.Option(metavar="FILE", help="The certificate's private key (PEM). Default: in the same file.")
 ]
+ApiKeyFileOption = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="API keys, one per line. A missing file is created with a new key, which is printed. Default: api-keys in the gateway's "
+        "home folder, and no keys if only this machine reaches the address.",
+    ),
+]
+ServePrecisionOption = Annotated[
+    str,
+    typer.Option(
+        help="Precision of the served weights: int8 (the default), or fp16 or float32, which are more exact and slower.",
+        show_default=False,
+    ),
+]
+
+
+def check_precision(precision: str) -> None:
+    from dcnr.model.kv_cache_support import SERVING_PRECISIONS
+
+    if precision not in ("", *SERVING_PRECISIONS):
+        raise UsageError(f"--serve-precision {precision}: expected int8, fp16 or float32")
 
 
 def parse_url(given: str, option: str) -> str:
@@ -162,14 +184,7 @@ def gateway(
     tls_cert: TlsCertOption = None,
     tls_key: TlsKeyOption = None,
     network: NetworkOption = None,
-    api_key_file: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FILE",
-            help="API keys, one per line. A missing file is created with a new key, which is printed. Default: api-keys in the home "
-            "folder, and no keys if only this machine reaches the address.",
-        ),
-    ] = None,
+    api_key_file: ApiKeyFileOption = None,
     allow_host: Annotated[
         str,
         typer.Option(
@@ -178,23 +193,14 @@ def gateway(
         ),
     ] = "",
     allow_origin: AllowOriginOption = "",
-    serve_precision: Annotated[
-        str,
-        typer.Option(
-            help="Precision of the served weights: int8 (the default), or fp16 or float32, which are more exact and slower.",
-            show_default=False,
-        ),
-    ] = "",
+    serve_precision: ServePrecisionOption = "",
     home: Annotated[
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,
 ) -> None:
     """Serve the OpenAI-compatible API, chat page and dashboard."""
     listen, origins = parse_listen(listen), parse_origins(allow_origin)
-    from dcnr.model.kv_cache_support import SERVING_PRECISIONS
-
-    if serve_precision not in ("", *SERVING_PRECISIONS):
-        raise UsageError(f"--serve-precision {serve_precision}: expected int8, fp16 or float32")
+    check_precision(serve_precision)
     folder = home or state_folder() / "gateway"
     exposure = Exposure.of(listen, public_url, tls_cert, tls_key)
     file = api_key_file or (folder / KEYS if exposure.needs_keys else None)

@@ -73,15 +73,23 @@ def import_hf(
     where = located(source, revision)
     with open_client(network) as net:
         found = where if isinstance(where, Path) else find(*where)
-        if is_adapter(found, context):
-            made = from_adapter(net, found, name=name, base=base, yes=yes)
-        elif base:
+        if base and not is_adapter(found, context):
             raise UsageError(f"base: {source} is a complete model, but only an adapter has a base", argument="base")
-        elif isinstance(found, Path):
-            made = from_folder(net, found, name=name, context=context)
-        else:
-            made = from_hub(net, found, name=name, context=context, yes=yes)
+        made = from_source(net, found, name=name, context=context, base=base, yes=yes)
     print_result(json, release_facts(made), made.release.name)
+
+
+def from_source(
+    net: Client, source: Path | OnHub, *, name: str = "", context: int | None = None, base: str = "", yes: bool = False
+) -> ReleaseInfo:
+    """Imports a model or a LoRA adapter, from a folder or from the hub."""
+    from dcnr.huggingface.adapters import is_adapter
+
+    if is_adapter(source, context):
+        return from_adapter(net, source, name=name, base=base, yes=yes)
+    if isinstance(source, Path):
+        return from_folder(net, source, name=name, context=context)
+    return from_hub(net, source, name=name, context=context, yes=yes)
 
 
 def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:

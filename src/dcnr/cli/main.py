@@ -38,6 +38,7 @@ from dcnr.cli import (
     people,
     plan,
     pnode,
+    serve,
     session,
     status,
     store,
@@ -59,6 +60,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
     "Run inference": {
         "chat": chat.chat,
+        "serve": serve.serve,
         "generate": generate.generate,
         "eval": evaluate.evaluate,
         "forward": forward.forward,

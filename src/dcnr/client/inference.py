@@ -20,7 +20,7 @@ from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS, LENGTH, NOT_SERVING, STOP
+from dcnr.protocol.inference import CONSTRAINTS, FINGERPRINT_DIGITS, LENGTH, NOT_SERVING, STOP
 from dcnr.session.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
@@ -130,12 +130,13 @@ class Answers:
         prompt_logprobs: bool = False,
         min_tokens: int = 0,
         cache_salt: str = "",
+        constraint: m.Constraint | None = None,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
         ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
-        Only requests with the same ``cache_salt`` share entries of the prefix cache.
+        Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``.
@@ -158,6 +159,7 @@ class Answers:
                 prompt_logprobs=prompt_logprobs,
                 min_tokens=min_tokens if stop else 0,
                 cache_salt=cache_salt,
+                constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
             )
             completion = _Completion(request=request, tokenizer=model.tokenizer)
             while not completion.finish:
@@ -272,12 +274,14 @@ class Answers:
             ready = [
                 one for one in self._replicas.ready if one.peer not in self._unsigned and completion.room(one) >= least
             ]
-            if ready and completion.request.min_tokens:
-                ready = [replica for replica in ready if MIN_TOKENS in replica.features]
-                if not ready:
+            for name, used, feature in (
+                ("min_tokens", request.min_tokens, MIN_TOKENS),
+                ("structured output or logit_bias", request.constraint, CONSTRAINTS),
+            ):
+                if used and ready and not (ready := [replica for replica in ready if _feature(replica, feature)]):
                     raise NotInThisVersion(
-                        "min_tokens: the orchestrator or the PNodes that serve this model are too old for it",
-                        argument="min_tokens",
+                        f"{name}: the orchestrator or the PNodes that serve this model are too old for it",
+                        argument=name if name.isidentifier() else "",
                     )
             available = [replica for replica in ready if self._backoff_until(replica) <= now]
             if available:
@@ -330,6 +334,11 @@ class Answers:
             self._replicas.avoid(replica.peer)
 
 
+def _feature(replica: m.Replica, prefix: str) -> str:
+    """The replica's feature that begins with ``prefix``; '' = it has none."""
+    return next((name for name in replica.features if name.startswith(prefix)), "")
+
+
 def _identity(replica: m.Replica) -> tuple[PeerId, str]:
     """Identify a replica by PNode and weights. Its token changes whenever the only client of a model follows it anew."""
     return replica.peer, replica.serving
@@ -371,8 +380,10 @@ class _Completion:
         fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *replica.serving_class.split("+")))
         self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
         max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
+        constraint = self.request.constraint
         return replace(
             self.request,
+            constraint=constraint and replace(constraint, feature=_feature(replica, CONSTRAINTS)),
             max_tokens=max_tokens,
             min_tokens=self.request.min_tokens
             if max_tokens == self.request.max_tokens

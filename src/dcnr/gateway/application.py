@@ -20,6 +20,7 @@ from dcnr.gateway import (
     dashboard,
     models,
     monitoring,
+    responses_api,
     tokenization,
 )
 from dcnr.gateway.errors import refuse
@@ -28,6 +29,8 @@ from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
+from dcnr.inference.constraints.sandbox import GrammarSandbox
+from dcnr.session.release import CURRENT
 
 
 def application(
@@ -36,9 +39,19 @@ def application(
     limits: Limits = LIMITS,
     watched: NetworkState | None = None,
     people: People | None = None,
+    default_model: str = "",
 ) -> Starlette:
-    """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints."""
-    personal = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES]
+    """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
+
+    ``default_model``: the model for requests that name none; '' = ``current``.
+    """
+    personal = [
+        *models.ROUTES,
+        *chat_completions.ROUTES,
+        *responses_api.ROUTES,
+        *completions.ROUTES,
+        *tokenization.ROUTES,
+    ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes()]
     routes = [*personal, *monitoring.ROUTES]
@@ -46,7 +59,15 @@ def application(
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]
     app, metrics = guarded_app(routes, access, limits, personal=personal, keys=people.keys if people else None)
     app.add_middleware(CrossOrigin, access=access)
-    app.state.gateway = Gateway(network=network, limits=limits, metrics=metrics, people=people)
+    grammars = GrammarSandbox(limits, limits.grammar_cpu_s)
+    app.state.gateway = Gateway(
+        network=network,
+        limits=limits,
+        metrics=metrics,
+        grammars=grammars,
+        people=people,
+        default_model=default_model or CURRENT,
+    )
     return app
 
 

@@ -22,11 +22,12 @@ from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.generation import EventStream, event, gateway_of
+from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.text_stream import TextChunk, interleave
+from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
 from dcnr.people.directory import OWNER
@@ -114,7 +115,7 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
-        prompts = [await read_conversation(Fields({"messages": messages}), model) for model in models]
+        prompts = [await read_conversation(Fields({"messages": messages}), model, gateway.limits) for model in models]
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)

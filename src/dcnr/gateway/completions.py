@@ -11,11 +11,13 @@ from starlette.routing import Route
 
 from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.generation import ChoiceFormat, gateway_of, read_generation, read_request, respond
+from dcnr.gateway.generation import gateway_of, read_generation, read_request
 from dcnr.gateway.messages import fewest_tokens
 from dcnr.gateway.ports import TextModel, Tokenizer
+from dcnr.gateway.structured import read_structure
 from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import finite, read_tokens, token_text
+from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.protocol.inference import TokenLogprobs
 
 _MAX_TOKENS = 16
@@ -29,11 +31,13 @@ async def _complete(request: Request) -> Response:
     echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
     # Some clients write false for none.
     scored = scored and fields.get("logprobs") is not False
-    generation = read_generation(
+    generation = await read_generation(
+        gateway,
         fields,
-        gateway.limits,
         model,
         prompts,
+        await read_structure(fields, fields.fields("response_format"), model, gateway.limits),
+        name="prompt",
         max_tokens=_MAX_TOKENS,
         logprobs=fields.integer("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
         prompt_logprobs=echo and scored,
@@ -46,7 +50,7 @@ async def _complete(request: Request) -> Response:
         choice=lambda number, part: texts[number].choice(number, part),
         chunk=lambda number, part, first: texts[number].choice(number, part),
     )
-    return await respond(request, generation, choice_format)
+    return await respond(gateway, ChoiceWriter(generation, choice_format))
 
 
 async def _read_prompts(fields: Fields, model: TextModel, most: int) -> list[tuple[int, ...]]:

@@ -35,6 +35,23 @@ _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (DCNRError, 500, "server_error", None),
 )
 """HTTP status, ``type`` and ``code`` by error class. The first match applies."""
+_ABSENT = (
+    (
+        ("/v1/embeddings", "/v1/rerank", "/v1/audio", "/v1/images", "/v1/moderations"),
+        "The models here only generate text",
+    ),
+    (
+        ("/v1/responses/", "/v1/conversations", "/v1/files"),
+        "Nothing is stored here, so send the whole conversation as input",
+    ),
+    (("/v1/messages",), "This is a path of Anthropic's API: choose an OpenAI-compatible provider in your program"),
+    (
+        tuple(f"/api/{name}" for name in ("chat", "generate", "tags", "show", "embed", "pull", "ps", "version")),
+        "This is a path of Ollama's API: choose an OpenAI-compatible provider in your program, or export the model for Ollama with "
+        "`dcnr model export-gguf`",
+    ),
+)
+"""Beginnings of other servers' paths, each with why it does not exist here."""
 _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
 
@@ -57,6 +74,13 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     return status, body(str(error), kind, argument or None, code)
 
 
+def path_advice(path: str) -> str:
+    """Tells the client of a path that does not exist which paths do."""
+    reason = next((f"{why}. " for prefix, why in _ABSENT if path.startswith(prefix)), "")
+    base = "" if path.startswith("/v1/") else ". The paths of OpenAI's API begin with /v1"
+    return f"{reason}This gateway has POST /v1/chat/completions, /v1/responses and /v1/completions, and GET /v1/models{base}"
+
+
 def body(message: str, kind: str, parameter: str | None = None, code: str | None = None) -> dict[str, Any]:
     return {"error": {"message": message, "type": kind, "param": parameter, "code": code}}
 
@@ -76,8 +100,8 @@ async def refuse(request: Request, error: Exception) -> JSONResponse:
             return refusal(error)
         case HTTPException():  # An unknown path, or another method.
             message = f"{request.method} {request.url.path}: {error.detail}"
-            if error.status_code == 404 and not request.url.path.startswith("/v1/"):
-                message += ". The paths of OpenAI's API begin with /v1"
+            if error.status_code == 404:
+                message += f". {path_advice(request.url.path)}"
             return JSONResponse(body(message, "invalid_request_error"), error.status_code, error.headers)
     # The server logs it.
     return JSONResponse(body("the gateway has failed, and its log says why", "server_error"), 500)

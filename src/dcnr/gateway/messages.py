@@ -1,16 +1,25 @@
-"""Parses the messages of a chat request, and turns them into a prompt."""
+"""Parses the messages of a chat request, or the input items of the Responses API, and turns them into a prompt."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
 
+from dcnr.config import Limits
 from dcnr.gateway.errors import check_length
-from dcnr.gateway.fields import Fields
+from dcnr.gateway.fields import Fields, parsed_json
 from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.gateway.structured import read_tool_name, template_tools
+from dcnr.inference.chat.tools import reads_tools, template_call, writes_calls
 
-_ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant"}
+Message = dict[str, Any]
+"""A message as chat templates read it."""
+
+_ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant", "tool": "tool"}
 """Maps the roles of the API to those of chat templates."""
+_TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text")
+_REASONING_KEYS = ("reasoning_content", "thinking")
+"""The keys under which chat templates read a message's reasoning."""
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
 _TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
@@ -21,17 +30,32 @@ def fewest_tokens(model: TextModel, characters: int) -> int:
     return characters // max(model.tokenizer.longest, _TOKEN_CHARACTERS_LEAST)
 
 
-async def read_conversation(fields: Fields, model: TextModel, *, any_length: bool = False) -> Prompt:
-    """The prompt of a chat request. ``any_length``: it need not fit into the context. Raises :class:`~dcnr.errors.UsageError`."""
-    given = fields.get("messages")
-    if not isinstance(given, list) or not given:
-        raise fields.wrong("messages", "a list with at least one message")
-    if not any_length:
-        check_length("messages", len(given), model.context)
-    messages = [_read_message(Fields(one, f"messages[{number}].")) for number, one in enumerate(given)]
-    if not any_length:
-        check_length("messages", fewest_tokens(model, sum(len(one["content"]) for one in messages)), model.context)
+async def read_conversation(
+    fields: Fields, model: TextModel, limits: Limits, name: str = "messages", *, any_length: bool = False
+) -> Prompt:
+    """The prompt of a request whose conversation is in the field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit
+    into the context. Raises :class:`~dcnr.errors.UsageError`."""
+    given = fields.get(name)
+    if name == "input" and isinstance(given, str):
+        messages: list[Message] = [{"role": "user", "content": fields.text(name)}]
+    elif not isinstance(given, list) or not given:
+        raise fields.wrong(name, "a text or a list of items" if name == "input" else "a list with at least one message")
+    else:
+        if not any_length:
+            check_length(name, len(given), model.context)
+        messages = []
+        for item in fields.objects(name, len(given)):
+            _add_item(messages, item, model.chat_template)
+    if name == "input" and (instructions := fields.text("instructions")):
+        messages.insert(0, {"role": "system", "content": instructions})
     variables = _read_variables(fields, model.chat_template)
+    if (tools := template_tools(fields, limits)) and reads_tools(model.chat_template):
+        variables["tools"] = tools
+    if not any_length:
+        texts = (one["content"] + str(one.get("tool_calls", "")) for one in messages)
+        check_length(
+            name, fewest_tokens(model, sum(map(len, texts)) + len(str(variables.get("tools", "")))), model.context
+        )
     prompt = await model.conversation(messages, variables)
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
@@ -39,21 +63,20 @@ async def read_conversation(fields: Fields, model: TextModel, *, any_length: boo
 
 
 def _read_variables(fields: Fields, template: str) -> dict[str, Any]:
-    """Parses the chat template's variables other than the messages."""
+    """Parses the chat template's variables other than the messages and the tools."""
     own = fields.mapping("chat_template_kwargs", "an object with what the model's chat template reads")
     continued = own.get("continue_final_message", fields.flag("continue_final_message"))
     variables: dict[str, Any] = {
         "continue_final_message": continued,
         "add_generation_prompt": fields.flag("add_generation_prompt", not continued),
     }
-    if effort := fields.text("reasoning_effort"):
-        if effort not in _REASONING_EFFORTS:
-            raise fields.wrong("reasoning_effort", f"one of {', '.join(_REASONING_EFFORTS)}")
+    nested = isinstance(fields.get("reasoning"), dict) and not fields.get("reasoning_effort")
+    owner, name = (fields.fields("reasoning"), "effort") if nested else (fields, "reasoning_effort")
+    if owner.text(name):
+        effort = owner.choice(name, _REASONING_EFFORTS)
         switches = {"reasoning_effort": effort, "enable_thinking": effort != "none"}
-        if not any(name in template for name in switches) and (effort != "none" or "think" in template):
-            raise fields.refused(
-                "reasoning_effort", "this model's chat template has no switch for reasoning. Leave it out"
-            )
+        if not any(switch in template for switch in switches) and (effort != "none" or "think" in template):
+            raise owner.refused(name, "this model's chat template has no switch for reasoning. Leave it out")
         variables |= switches
     variables |= own
     if continued and variables["add_generation_prompt"]:
@@ -61,29 +84,79 @@ def _read_variables(fields: Fields, template: str) -> dict[str, Any]:
     return variables
 
 
-def _read_message(fields: Fields) -> dict[str, str]:
+def _add_item(messages: list[Message], item: Fields, template: str) -> None:
+    """Appends a message or an item. The Responses API has separate items for the reasoning, the text and the calls of one message."""
+    kind = item.text("type", "message")
+    last = messages[-1] if messages and messages[-1]["role"] == "assistant" else {}
+    if kind == "reasoning":
+        messages.append(
+            {"role": "assistant", "content": "", **dict.fromkeys(_REASONING_KEYS, _read_text(item, "content"))}
+        )
+        return
+    if kind == "function_call":
+        message, field = {"role": "assistant", "content": "", "tool_calls": [_read_call(item, item, "call_id")]}, "type"
+    elif kind == "function_call_output":
+        message = {"role": "tool", "content": _read_text(item, "output"), "tool_call_id": item.text("call_id")}
+        field = "type"
+    elif kind == "message":
+        message = _read_message(item)
+        field = "role" if message["role"] == "tool" else "tool_calls"
+    else:
+        supported = "message, function_call, function_call_output and reasoning"
+        raise item.refused(
+            "type", f"found {kind[:40]!r}, but this gateway stores and executes nothing: it supports {supported}"
+        )
+    if (message["role"] == "tool" or "tool_calls" in message) and not writes_calls(template):
+        raise item.refused(
+            field, "this model's chat template has no tools, so it cannot show the model calls or their results"
+        )
+    if last and kind == "function_call":
+        last.setdefault("tool_calls", []).extend(message["tool_calls"])
+    elif (
+        message["role"] == "assistant" and _REASONING_KEYS[0] in last and not (last["content"] or "tool_calls" in last)
+    ):
+        last |= message
+    else:
+        messages.append(message)
+
+
+def _read_message(fields: Fields) -> Message:
     role = fields.text("role")
-    if role in ("tool", "function") or fields.get("tool_calls") or fields.get("function_call"):
-        raise fields.refused("role", "this gateway does not support tools")
+    if role == "function" or fields.get("function_call"):
+        raise fields.refused("role", "functions are not supported: use tools, tool_calls and the role tool")
     if role not in _ROLES:
         raise fields.wrong("role", f"one of {', '.join(_ROLES)}")
     if fields.get("audio"):
         raise fields.refused("audio", "this gateway only reads text")
-    reasoning = fields.text("reasoning_content") or fields.text("reasoning")
-    optional = {"name": fields.text("name"), **dict.fromkeys(("reasoning_content", "thinking"), reasoning)}
-    given = {name: text for name, text in optional.items() if text}
-    return {"role": _ROLES[role], "content": _read_content(fields), **given}
+    optional = {
+        "name": fields.text("name"),
+        **dict.fromkeys(_REASONING_KEYS, fields.text("reasoning_content") or fields.text("reasoning")),
+        "tool_calls": [_read_call(call, call.fields("function"), "id") for call in fields.objects("tool_calls")],
+    }
+    message = {"role": _ROLES[role], "content": _read_text(fields, "content")}
+    if role == "tool":
+        message["tool_call_id"] = fields.text("tool_call_id")
+    return message | {name: value for name, value in optional.items() if value}
 
 
-def _read_content(fields: Fields) -> str:
-    """Parses a message's ``content``: a string, or a list of text parts."""
-    parts: Any = fields.get("content")
-    if not isinstance(parts, list):
-        return fields.text("content")
-    texts = []
-    for number, one in enumerate(parts):
-        part = Fields(one, f"content[{number}].")
-        if (kind := part.text("type", "text")) != "text":
-            raise part.refused("type", f"this gateway only reads text, found {kind!r}")
-        texts.append(part.text("text"))
-    return "\n".join(texts)
+def _read_call(call: Fields, function: Fields, id_name: str) -> dict[str, Any]:
+    name, arguments = read_tool_name(function), function.get("arguments") or {}
+    if isinstance(arguments, str):
+        try:
+            arguments = parsed_json(arguments)
+        except ValueError as error:
+            raise function.refused("arguments", f"expected a JSON object, but it is {error}") from error
+    if not isinstance(arguments, dict):
+        raise function.wrong("arguments", "a JSON object")
+    return template_call(call.text(id_name), name, arguments)
+
+
+def _read_text(fields: Fields, name: str) -> str:
+    """Parses a field that is a string, or a list of text parts."""
+    if not isinstance(fields.get(name), list):
+        return fields.text(name)
+    parts = fields.objects(name)
+    for part in parts:
+        if (kind := part.text("type", "text")) not in _TEXT_PARTS:
+            raise part.refused("type", f"this gateway only reads text, found {kind[:40]!r}")
+    return "\n".join(part.text("text") for part in parts)

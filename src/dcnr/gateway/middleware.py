@@ -20,7 +20,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, Refused
-from dcnr.gateway.errors import body, refusal
+from dcnr.gateway.errors import body, path_advice, refusal
 from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
@@ -185,7 +185,7 @@ class RequestGuard:
             raise NotAdmitted(UNKNOWN_KEY)
         admission.enter_context(keys.admitted(caller))
         if not public and all(route.matches(scope)[0] is Match.NONE for route in self._personal):
-            raise Refused(f"a personal key does not reach {scope['path'][:100]!r}")
+            raise Refused(f"a personal key does not reach {scope['path'][:100]!r}. {path_advice(scope['path'])}")
         return None, caller
 
     def _over_limit(self, headers: Headers, keyed: bool) -> Response | None:

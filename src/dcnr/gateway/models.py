@@ -13,7 +13,8 @@ from dcnr.gateway.ports import Listed
 
 
 async def _list(request: Request) -> Response:
-    models = await gateway_of(request).network.models()
+    gateway = gateway_of(request)
+    models = sorted(await gateway.network.models(), key=lambda model: model.name != gateway.default_model)
     return JSONResponse({"object": "list", "data": [_entry(model) for model in models]})
 
 

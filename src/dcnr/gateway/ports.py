@@ -10,7 +10,7 @@ from dcnr.inference import detokenizer
 from dcnr.inference.outputs import TokenChunk
 from dcnr.people.examples import RatedExample
 from dcnr.protocol.base import Message
-from dcnr.protocol.inference import Sampling
+from dcnr.protocol.inference import Constraint, Sampling
 
 Reply = TypeVar("Reply", bound=Message)
 ReadExamples = Callable[[str, bytes], tuple[list[RatedExample], dict[str, str]]]
@@ -107,6 +107,7 @@ class TextModel(Protocol):
         prompt_logprobs: bool,
         min_tokens: int,
         cache_salt: str = "",
+        constraint: Constraint | None = None,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
         ...

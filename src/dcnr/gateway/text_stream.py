@@ -1,15 +1,16 @@
-"""Streams completions as text: detokenizes them, applies stop strings, and interleaves several."""
+"""Streams completions as text: detokenizes them, applies stop strings, separates reasoning and tool calls, and interleaves several."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from dcnr.gateway.ports import TextModel
+from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
 from dcnr.inference.detokenizer import Detokenizer
-from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
+from dcnr.protocol.inference import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +35,9 @@ class CompletionParams:
     """Whether generation continues after the model's own end tokens."""
     stop_tokens: tuple[int, ...] = ()
     """Further tokens that end the completion."""
+    constraint: Constraint | None = None
+    output: OutputFormat = field(default_factory=OutputFormat)
+    include_reasoning: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +54,9 @@ class TextChunk:
     """The next detokenized text of a completion. An empty chunk is a keepalive."""
 
     text: str = ""
+    reasoning: str = ""
+    calls: tuple[ToolCall, ...] = ()
+    """The completion's tool calls, in its last chunk."""
     scored: tuple[ScoredToken, ...] = ()
     """The tokens of the chunk's text, with their logprobs and offsets; empty unless logprobs were requested."""
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
@@ -57,6 +64,7 @@ class TextChunk:
     """The finish reason, ``stop`` or ``length``; '' = more follows."""
     tokens: int = 0
     """Number of new tokens, including those whose text is held back."""
+    reasoning_tokens: int = 0
     cached: int = 0
     fingerprint: str = ""
     untrusted: frozenset[str] = frozenset()
@@ -64,16 +72,25 @@ class TextChunk:
 
     @property
     def visible(self) -> bool:
-        return bool(self.text or self.scored or self.prompt_logprobs or self.finish)
+        return bool(self.text or self.reasoning or self.scored or self.prompt_logprobs or self.finish)
 
     def merged(self, other: TextChunk) -> TextChunk:
         """Concatenates this chunk and the next one."""
-        return TextChunk(
+        return replace(
+            self.counted(other),
             text=self.text + other.text,
+            reasoning=self.reasoning + other.reasoning,
+            calls=self.calls + other.calls,
             scored=self.scored + other.scored,
             prompt_logprobs=self.prompt_logprobs + other.prompt_logprobs,
             finish=other.finish or self.finish,
+        )
+
+    def counted(self, other: TextChunk) -> TextChunk:
+        """A chunk with the token counts and origins of both, and no content."""
+        return TextChunk(
             tokens=self.tokens + other.tokens,
+            reasoning_tokens=self.reasoning_tokens + other.reasoning_tokens,
             cached=self.cached + other.cached,
             fingerprint=other.fingerprint or self.fingerprint,
             untrusted=self.untrusted | other.untrusted,
@@ -94,7 +111,9 @@ async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator
         min_tokens=params.min_tokens,
         include_stop=params.include_stop,
         skip_special=params.skip_special,
+        markers=params.output.markers,
     )
+    parser = OutputParser(params.output)
     chunks = model.stream(
         params.prompt,
         max_tokens=params.max_tokens,
@@ -104,29 +123,36 @@ async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator
         logprobs=params.logprobs,
         prompt_logprobs=params.prompt_logprobs,
         min_tokens=params.min_tokens,
+        constraint=params.constraint,
     )
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
     sent = 0
     async with aclosing(chunks):
         async for chunk in chunks:
-            certain, count = "", 0
+            parts, count, reasoning_tokens = list[Parsed](), 0, 0
             for count, token in enumerate(chunk.tokens, 1):
                 if chunk.logprobs:
                     held.append(ScoredToken(start=text.decoded, logprobs=chunk.logprobs[count - 1]))
-                certain += text.push(token)
+                was_reasoning = parser.reasoning
+                parts.append(parser.push(certain := text.push(token)))
+                sent += len(certain)
+                reasoning_tokens += was_reasoning or parser.reasoning
                 if text.stopped:
                     break
-            if chunk.finish:
-                certain += text.finish()
-            sent += len(certain)
+            if chunk.finish or text.stopped:
+                parts.append(parser.push(certain := text.finish(), last=True))
+                sent += len(certain)
             scored = tuple(each for each in held if each.start < sent or (chunk.finish and not text.stopped))
             del held[: len(scored)]
             yield TextChunk(
-                text=certain,
+                text="".join(part.content for part in parts),
+                reasoning="".join(part.reasoning for part in parts if params.include_reasoning),
+                calls=parts[-1].calls if parts else (),
                 scored=scored,
                 prompt_logprobs=chunk.prompt_logprobs,
                 finish=STOP if text.stopped else chunk.finish,
                 tokens=count,
+                reasoning_tokens=reasoning_tokens,
                 cached=chunk.cached,
                 fingerprint=chunk.fingerprint,
                 untrusted=frozenset({chunk.untrusted_peer} - {""}),

@@ -14,7 +14,7 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.ports import TextModel, Tokenizer
-from dcnr.session.release import CURRENT
+from dcnr.gateway.text_stream import TextChunk
 
 _LEAST_LOGPROB = -9999.0
 """The logprob that is reported for impossible tokens."""
@@ -34,6 +34,20 @@ def finite(logprob: float) -> float:
     return logprob if logprob > _LEAST_LOGPROB else _LEAST_LOGPROB
 
 
+def logprob_entries(tokenizer: Tokenizer, chunk: TextChunk) -> list[dict[str, Any]]:
+    """The logprobs of a chunk's tokens, as chat completions and the Responses API have them."""
+
+    def entry(token: int, logprob: float) -> dict[str, Any]:
+        data = tokenizer.raw((token,), begins=False)
+        return {"token": token_text(tokenizer, token), "logprob": finite(logprob), "bytes": list(data)}
+
+    return [
+        entry(item.logprobs.token, item.logprobs.logprob)
+        | {"top_logprobs": list(map(entry, item.logprobs.top_tokens, item.logprobs.top_logprobs))}
+        for item in chunk.scored
+    ]
+
+
 def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: TextModel) -> tuple[int, ...]:
     """Validates a list of token ids. Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for an unknown id."""
     if not all(type(token) is int for token in given):
@@ -43,9 +57,9 @@ def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: TextMode
 
 
 async def _tokenize(request: Request) -> Response:
-    fields, model = await read_request(request)
+    fields, model = await read_request(request, chat=True)
     if fields.get("messages") is not None:
-        tokens = (await read_conversation(fields, model, any_length=True)).tokens
+        tokens = (await read_conversation(fields, model, gateway_of(request).limits, any_length=True)).tokens
     else:
         tokens = await model.tokenizer.tokenize(fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
     names = None
@@ -64,7 +78,8 @@ async def _detokenize(request: Request) -> Response:
 
 
 async def _tokenizer_info(request: Request) -> Response:
-    model = await gateway_of(request).network.model(request.query_params.get("model", CURRENT))
+    gateway = gateway_of(request)
+    model = await gateway.network.model(request.query_params.get("model", gateway.default_model))
     names = model.tokenizer.special
     return JSONResponse(
         {

@@ -9,9 +9,8 @@ from dcnr.gateway.fields import Fields
 
 _OFF: tuple[Any, ...] = (False, "", [], {})
 _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
-    **dict.fromkeys(("tools", "functions", "logit_bias", "suffix", "audio", "prediction", "moderation"), _OFF),
-    **dict.fromkeys(("tool_choice", "function_call"), (*_OFF, "none", "auto")),
-    "response_format": (*_OFF, {"type": "text"}),
+    **dict.fromkeys(("functions", "suffix", "audio", "prediction", "moderation"), _OFF),
+    "function_call": (*_OFF, "none", "auto"),
     "modalities": (*_OFF, ["text"]),
     "verbosity": (*_OFF, "medium"),
     "web_search_options": (),
@@ -23,7 +22,6 @@ _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
     **dict.fromkeys(("use_beam_search", "repetition_detection", "watermarking", "vllm_xargs"), _OFF),
     "length_penalty": (1,),
     "thinking_token_budget": (-1,),
-    "include_reasoning": (True,),
     # vLLM: prompts and caches
     **dict.fromkeys(("chat_template", "documents", "prompt_embeds", "truncate_prompt_tokens"), _OFF),
     **dict.fromkeys(("cache_salt", "kv_transfer_params", "ec_transfer_params"), _OFF),
@@ -33,10 +31,38 @@ _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
     "prompt_logprobs": (),
 }
 """For each unsupported request field, the values that are accepted because they change nothing. ``null`` is always accepted."""
+_ONLY_IN_CHATS: Mapping[str, tuple[Any, ...]] = {
+    "tools": _OFF,
+    "tool_choice": (*_OFF, "none", "auto"),
+    "include_reasoning": (True,),
+}
+_STATEFUL = dict.fromkeys(("previous_response_id", "conversation", "prompt", "background"), _OFF)
+_NEUTRAL_IN_RESPONSES: Mapping[str, tuple[Any, ...]] = {
+    **dict.fromkeys(("context_management", "image"), _OFF),
+    "truncation": ("disabled",),
+    "n": (1,),
+}
+_UNSUPPORTED = "this gateway does not support it. Leave it out"
 
 
-def refuse_unsupported(fields: Fields) -> None:
+def refuse_unsupported(fields: Fields, *, chat: bool) -> None:
     """Raises :class:`~dcnr.errors.UsageError` for the first unsupported field that would have an effect."""
-    for name, neutral in _NEUTRAL.items():
-        if fields.get(name) not in (None, *neutral):
-            raise fields.refused(name, "this gateway does not support it. Leave it out")
+    _refuse(fields, _NEUTRAL, _UNSUPPORTED)
+    if not chat:
+        _refuse(fields, _ONLY_IN_CHATS, "only /v1/chat/completions and /v1/responses support it")
+
+
+def refuse_unsupported_in_responses(fields: Fields) -> None:
+    """Raises :class:`~dcnr.errors.UsageError` for the first field that only the Responses API does not support."""
+    _refuse(
+        fields, _STATEFUL, "this gateway stores no responses. Leave it out, and send the whole conversation as input"
+    )
+    _refuse(fields, {"response_format": _OFF}, "the Responses API has it as text.format")
+    _refuse(fields, _NEUTRAL_IN_RESPONSES, _UNSUPPORTED)
+    _refuse(fields.fields("text"), {"verbosity": _NEUTRAL["verbosity"]}, _UNSUPPORTED)
+
+
+def _refuse(fields: Fields, neutral: Mapping[str, tuple[Any, ...]], why: str) -> None:
+    for name, values in neutral.items():
+        if fields.get(name) not in (None, *values):
+            raise fields.refused(name, why)

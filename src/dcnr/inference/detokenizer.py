@@ -58,12 +58,12 @@ class StopStrings:
         if ends and active:
             self.held = ""
             return text[: min(ends)], True
-        partial = max((_partial_match(stop, text) for stop in self._texts), default=0)
+        partial = max((partial_match(stop, text) for stop in self._texts), default=0)
         self.held = text[len(text) - partial :]
         return text[: len(text) - partial], False
 
 
-def _partial_match(stop: str, text: str) -> int:
+def partial_match(stop: str, text: str) -> int:
     """Length of the longest prefix of ``stop`` with which ``text`` ends."""
     longest = min(len(stop) - 1, len(text))
     return next((length for length in range(longest, 0, -1) if text.endswith(stop[:length])), 0)
@@ -82,10 +82,13 @@ class Detokenizer:
         min_tokens: int = 0,
         include_stop: bool = False,
         skip_special: bool = True,
+        markers: Collection[str] = (),
     ) -> None:
         """``begins``: the completion begins a text, where SentencePiece tokenizers drop a space. ``stop``: stop strings, which count
-        after ``min_tokens``. ``include_stop``: the stop string or token stays in the text."""
-        self._skipped = {*(() if include_stop else stop_tokens), *(tokenizer.special if skip_special else ())}
+        after ``min_tokens``. ``include_stop``: the stop string or token stays in the text. ``markers``: special tokens that are not
+        skipped."""
+        special = (token for token, name in tokenizer.special.items() if skip_special and name not in markers)
+        self._skipped = {*(() if include_stop else stop_tokens), *special}
         self._stream, self._stops = tokenizer.stream(begins), StopStrings(stop, include_stop)
         self._tokens_left = min_tokens
         self.decoded = 0

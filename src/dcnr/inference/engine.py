@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.config import Limits
+from dcnr.errors import UsageError
+from dcnr.inference.constraints.matcher import GrammarMatcher
 from dcnr.inference.kernels.attention import PAGE
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.sampler import Sampled, TokenQuery
@@ -20,7 +22,9 @@ class _Request:
     id: int
     ask: Ask
     resample: int
+    matcher: GrammarMatcher | None
     has_output: bool = False
+    failed: bool = False
 
 
 class Engine:
@@ -40,23 +44,27 @@ class Engine:
         """The running and waiting requests."""
         self._in_flight: SchedulerOutput | None = None
         self._deferred_aborts: list[int] = []
+        self.failures: dict[int, str] = {}
+        """The reasons for which requests were dropped, by their ids. The caller removes the entries that it has reported."""
 
     @property
     def ready(self) -> bool:
         """Whether a step can be scheduled: there are requests, and no step is in flight."""
         return bool(self.requests) and self._in_flight is None
 
-    def add_request(self, id: int, ask: Ask, resample: int = 0) -> bool:
+    def add_request(self, id: int, ask: Ask, resample: int = 0, matcher: GrammarMatcher | None = None) -> bool:
         """Queues a request that :func:`~dcnr.inference.validation.check` has accepted. Returns false if it needs no computation.
 
         ``resample``: for an audit, the output is only this many last tokens of the prompt, each sampled again after those before it.
+        ``matcher``: for a request with a grammar, and only then.
         """
+        assert (matcher is not None) == bool(ask.constraint and ask.constraint.grammar)
         max_len = len(ask.prompt) - ask.given + ask.max_tokens
         logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
         if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
         seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=ask.cache_salt)
-        self.requests[seq] = _Request(id=id, ask=ask, resample=resample)
+        self.requests[seq] = _Request(id=id, ask=ask, resample=resample, matcher=matcher)
         return True
 
     def abort_request(self, id: int) -> None:
@@ -94,6 +102,13 @@ class Engine:
             return TokenQuery(position=position, known=token_ids[position], logprobs=top, sampling=sampling)
         prompt_len = len(ask.prompt) - ask.given
         penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
+        mask = b""
+        if request.matcher is not None and not request.failed:
+            try:
+                mask = request.matcher.next_mask(token_ids[row.position])
+            except UsageError as error:
+                request.failed, self.failures[request.id] = True, str(error)
+                self._deferred_aborts.append(request.id)
         return TokenQuery(
             position=position,
             known=-1,
@@ -102,6 +117,8 @@ class Engine:
             prompt=token_ids[:prompt_len] if penalised else (),
             answer=token_ids[prompt_len:position] if penalised else (),
             suppressed=ask.stop if position - prompt_len < ask.min_tokens else (),
+            logit_bias=ask.constraint.logit_bias if ask.constraint else (),
+            mask=mask,
         )
 
     def postprocess(self, sampled: list[Sampled]) -> Outputs:
@@ -130,7 +147,8 @@ class Engine:
                 cached=0 if request.has_output else seq.num_cached_tokens,
                 prompt_logprobs=tuple(scores[:prompt_scores]),
             )
-            outputs.append((request.id, chunk))
+            if not request.failed:
+                outputs.append((request.id, chunk))
             request.has_output = True
             if seq in finished:
                 del self.requests[seq]

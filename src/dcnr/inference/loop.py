@@ -11,12 +11,14 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from queue import Empty
 from typing import Any, NamedTuple
 
 from dcnr.config import LIMITS
-from dcnr.errors import Unavailable
+from dcnr.errors import DCNRError, Unavailable
+from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import KV_SLOTS, Batch, ModelRunner
 from dcnr.inference.pipes import Pipes
@@ -31,13 +33,17 @@ _LOAD_REPORT_S = 0.25
 """Least interval at which the numbers of running and waiting requests are reported to the PNode."""
 _SMOOTHING = 0.1
 """Weight of the newest step in the moving average of the decode speed."""
+_COMPILER_THREADS = 4
+"""Threads that compile grammars, which llguidance does without the GIL, while the main loop goes on decoding."""
 
 
 class Codec(NamedTuple):
-    """The encoding of requests and response chunks, which the PNode passes on unchanged."""
+    """The encoding of requests, response chunks and the tokenizer's file, which the PNode passes on unchanged."""
 
     decode: Callable[[bytes], Ask]
     encode: Callable[[Answered], bytes]
+    vocabulary: Callable[[bytes, int], Vocabulary]
+    """Loads the given number of first tokens from a ``tokenizer.json``."""
 
 
 def _ready_state(runner: ModelRunner) -> dict[str, Any]:
@@ -97,6 +103,10 @@ class EngineLoop:
         """Monotonic time at which the engine loop last finished a step or a wait. If that is too long ago, keepalives stop."""
         self._audits: set[int] = set()
         """Ids of the open requests that are audits: they sample the tokens of another PNode's response again, for comparison."""
+        self._compiler = ThreadPoolExecutor(_COMPILER_THREADS, "grammars")
+        self._vocabulary: Future[Vocabulary] = Future()
+        self._compiling: dict[int, tuple[Ask, int, Future[GrammarMatcher]]] = {}
+        """The requests that wait for their grammars, each with the number of tokens that it resamples."""
 
     def run(self) -> None:
         sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
@@ -143,15 +153,40 @@ class EngineLoop:
             for engine in self._engines:
                 engine.abort_request(id)
             self._forget(id)
+        elif kind == frames.TOKENIZER:
+            self._vocabulary = self._compiler.submit(self._codec.vocabulary, data, self._runner.vocabulary)
+        elif kind == frames.COMPILED:
+            if id in self._compiling:  # Otherwise it was aborted.
+                ask, resample, matcher = self._compiling.pop(id)
+                try:
+                    self._add(id, ask, resample, matcher.result())
+                except DCNRError as error:
+                    self._refuse(id, str(error))
+        elif kind == frames.AGAIN:
+            self._audits.add(id)
+            receipt = ResponseReceipt.from_bytes(data)
+            self._accept(id, receipt.question, len(receipt.tokens))
         else:
-            self._sent_at[id] = time.monotonic()
-            engine = min(self._engines, key=lambda engine: len(engine.requests))
-            if kind == frames.AGAIN:
-                self._audits.add(id)
-                receipt = ResponseReceipt.from_bytes(data)
-                engine.add_request(id, receipt.question, resample=len(receipt.tokens))
-            elif not engine.add_request(id, self._codec.decode(data)):
-                self._send([(id, Answered(finish=LENGTH))])
+            self._accept(id, self._codec.decode(data), 0)
+
+    def _accept(self, id: int, ask: Ask, resample: int) -> None:
+        self._sent_at[id] = time.monotonic()
+        if ask.constraint and ask.constraint.grammar:
+            matcher = self._compiler.submit(lambda: GrammarMatcher(self._vocabulary.result(), ask, resample))
+            self._compiling[id] = ask, resample, matcher
+            matcher.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
+        else:
+            self._add(id, ask, resample, None)
+
+    def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
+        engine = min(self._engines, key=lambda engine: len(engine.requests))
+        if not engine.add_request(id, ask, resample, matcher):
+            self._send([(id, Answered(finish=LENGTH))])
+            self._pipes.out.flush()
+
+    def _refuse(self, id: int, reason: str) -> None:
+        self._pipes.send(frames.END, id, reason.encode(), flush=True)
+        self._forget(id)
 
     def _step(self, index: int, engine: Engine) -> None:
         runner, started_at = self._runner, time.perf_counter()
@@ -165,6 +200,8 @@ class EngineLoop:
             values = dict(zip(runner.decoder.leaving, runner.forward(batch), strict=True))
             self._in_flight[index] = batch, started_at
             self._pipes.send(frames.PART, 1, pack_batch(index, batch, values))
+        while engine.failures:
+            self._refuse(*engine.failures.popitem())
 
     def _send(self, outputs: Outputs) -> None:
         """Takes a step's chunks. A request's first and last tokens are sent at once, and those between them together at intervals."""
@@ -196,6 +233,8 @@ class EngineLoop:
         self._unsent.pop(id, None)
         self._sent_at.pop(id, None)
         self._audits.discard(id)
+        if id in self._compiling:
+            self._compiling.pop(id)[2].cancel()
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
 

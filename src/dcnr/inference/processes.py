@@ -21,16 +21,18 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, NoCapacity, Refused, Unavailable
+from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
+from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.protocol.inference import NOT_SERVING
-from dcnr.protocol.messages import AnswerAudited, Ask, PartData, ServeModel, Signed, StateRef
+from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
 from dcnr.runtime import frames
 from dcnr.runtime.forks import ChildProcess
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
+from dcnr.session.dataset import tokenizer_key
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 logger = logging.getLogger(__name__)
@@ -46,6 +48,11 @@ class _ServingProcess:
     post: Callable[[Event], None]
     status: Served
     watchdog: Watchdog
+    transfer: ObjectTransfer
+    source: PeerId
+    """The orchestrator from which the weights and the tokenizer are downloaded."""
+    has_tokenizer: bool = False
+    tokenizer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     pending: tuple[str, ...] = ()
     """What the serving process owes its watchdog: ``("load",)`` until it is ready, ``("step",)`` until it echoes a keepalive, or ()."""
     tokens: tuple[str, ...] = ()
@@ -94,6 +101,7 @@ class ServingProcesses:
         self._running: dict[str, _ServingProcess] = {}
         self._numbers = count(1)
         self._backoff = Backoff()
+        self._grammars = GrammarSandbox(limits, limits.replica_grammar_cpu_s)
 
     # --- effects -----------------------------------------------------------------------------------------------
 
@@ -122,15 +130,18 @@ class ServingProcesses:
     ) -> Coroutine[Any, Any, None]:
         model: ServeModel = effect.model
         status = Served(serving=model.serving, state="loading")
-        child = _ServingProcess(model=model, post=post, status=status, watchdog=Watchdog(self._limits, self._backoff))
+        watchdog = Watchdog(self._limits, self._backoff)
+        child = _ServingProcess(
+            model=model, post=post, status=status, watchdog=watchdog, transfer=transfer, source=effect.peer
+        )
         self._running[model.serving] = child
         if len(self._running) == 1:
             self._yield_processor(True)
-        return self._run(child, effect, transfer, links)
+        return self._run(child, effect, links)
 
-    async def _run(self, child: _ServingProcess, effect: Serve, transfer: ObjectTransfer, links: Links) -> None:
+    async def _run(self, child: _ServingProcess, effect: Serve, links: Links) -> None:
         model = child.model
-        working = asyncio.create_task(self._communicate(child, effect, transfer, links))
+        working = asyncio.create_task(self._communicate(child, effect, links))
         stopped = asyncio.create_task(child.must_end.wait())
         hung = asyncio.create_task(self._wait_for_hang(child))
         tasks = working, stopped, hung
@@ -171,7 +182,7 @@ class ServingProcesses:
                 child.pending = ("step",)
                 child.send(frames.ALIVE, 0)
 
-    async def _communicate(self, child: _ServingProcess, effect: Serve, transfer: ObjectTransfer, links: Links) -> str:
+    async def _communicate(self, child: _ServingProcess, effect: Serve, links: Links) -> str:
         """Starts the process, gives it the weights, and handles its frames. Returns why it has ended."""
         model = child.model
         try:
@@ -180,7 +191,7 @@ class ServingProcesses:
             stdout, loop = asyncio.StreamReader(), asyncio.get_running_loop()
             await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdout), child.process.stdout)
             child.stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, child.process.stdin)
-            files = await self._fetch_weights(child, effect.peer, transfer)
+            files = await self._fetch_weights(child)
             settings = {
                 "definition": model.definition.decode(),
                 "rewrites": model.rewrites,
@@ -220,7 +231,8 @@ class ServingProcesses:
                     message = PartData(serving=model.serving, part=number, data=data)
                     links.send(model.parts[number].host.peer, message)
                 elif (response := child.responses.get(number)) is not None:
-                    response.put_nowait(None if kind == frames.END else data)
+                    end = UsageError(data.decode()) if kind == frames.END and data else None
+                    response.put_nowait(end if kind == frames.END else data)
         except asyncio.IncompleteReadError:
             assert child.process is not None
             code = await asyncio.to_thread(child.process.wait)
@@ -228,7 +240,7 @@ class ServingProcesses:
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__
 
-    async def _fetch_weights(self, child: _ServingProcess, peer: PeerId, transfer: ObjectTransfer) -> dict[str, str]:
+    async def _fetch_weights(self, child: _ServingProcess) -> dict[str, str]:
         """Returns the path of each VNode's weights file, after downloading those that the home lacks."""
         states = child.model.states
         whole, done = max(sum(state.size_bytes for state in states), 1), 0
@@ -236,7 +248,7 @@ class ServingProcesses:
         for state in states:
             path = await asyncio.to_thread(self._home.weights.verified, state.sha256)
             if path is None:
-                data = await self._download(child, state, peer, transfer)
+                data = await self._download(child, state)
                 path = await asyncio.to_thread(self._home.weights.keep, state.sha256, data)
             files[state.vnode] = path
             done += state.size_bytes
@@ -244,8 +256,8 @@ class ServingProcesses:
         return files
 
     @staticmethod
-    async def _download(child: _ServingProcess, state: StateRef, peer: PeerId, transfer: ObjectTransfer) -> bytes:
-        session = child.model.session
+    async def _download(child: _ServingProcess, state: StateRef) -> bytes:
+        session, transfer = child.model.session, child.transfer
         for holder in state.holder:
             with suppress(DCNRError):  # Another holder, or the store, has it too.
                 address = ",".join(holder.addresses)
@@ -253,7 +265,7 @@ class ServingProcesses:
         while True:
             token = child.read or state.token
             try:
-                return await transfer.get_object(peer, session, state.sha256, token)
+                return await transfer.get_object(child.source, session, state.sha256, token)
             except Refused:
                 if token == (child.read or state.token):
                     raise
@@ -310,14 +322,43 @@ class ServingProcesses:
             raise Unavailable(f"{NOT_SERVING}: ask another one")
         return child
 
+    async def _prepare_grammar(self, child: _ServingProcess, constraint: Constraint) -> None:
+        """Checks that compiling a grammar cannot end the serving process, and gives that process the tokenizer if it has none yet."""
+        sha256 = Sha256(child.model.tokenizer)
+        if not sha256:
+            raise NotInThisVersion(
+                "a grammar needs a model with a tokenizer, and an orchestrator that is recent enough"
+            )
+        if constraint.tokenizer != sha256:
+            raise UsageError("the grammar is for another tokenizer than that of the model")
+        await self._grammars.check(constraint.grammar, "grammar", {})
+        async with child.tokenizer_lock:
+            if child.has_tokenizer:
+                return
+            data = b""
+            with suppress(OSError):
+                if path := await asyncio.to_thread(self._home.weights.verified, sha256):
+                    data = await asyncio.to_thread(Path(path).read_bytes)
+            if not data:
+                data = await child.transfer.get_dataset_object(tokenizer_key(sha256), peer=child.source)
+                with suppress(OSError):  # It is only a cache.
+                    await asyncio.to_thread(self._home.weights.keep, sha256, data)
+            child.send(frames.TOKENIZER, 0, data)
+            child.has_tokenizer = True
+
     async def _stream(self, child: _ServingProcess, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
         check(ask, child.context, child.vocabulary, self._limits)
         if len(child.responses) >= self._limits.max_open_requests:
             raise NoCapacity(f"{len(child.responses)} requests are open at this PNode already: try again later")
         number = next(self._numbers)
         response = child.responses[number] = asyncio.Queue()
-        complete = False
+        complete, preparing = False, None
         try:
+            if ask.constraint and ask.constraint.grammar:
+                preparing = asyncio.create_task(self._prepare_grammar(child, ask.constraint))
+                while not (await asyncio.wait({preparing}, timeout=self._limits.response_keepalive_s))[0]:
+                    yield b""
+                preparing.result()
             child.send(kind, number, data)
             while (chunk := await response.get()) is not None:
                 if isinstance(chunk, DCNRError):
@@ -325,6 +366,8 @@ class ServingProcesses:
                 yield chunk
             complete = True
         finally:
+            if preparing is not None:
+                preparing.cancel()
             del child.responses[number]
             if not complete:
                 child.send(frames.END, number)

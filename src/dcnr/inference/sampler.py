@@ -47,6 +47,9 @@ class TokenQuery:
     answer: Sequence[int] = ()
     suppressed: Sequence[int] = ()
     """Tokens that must not be sampled (``min_tokens``), unless there are no others."""
+    logit_bias: Sequence[tuple[int, float]] = ()
+    mask: bytes = b""
+    """The tokens that a grammar allows, one bit for each id, lowest bit first; empty = all."""
 
 
 Sampled = tuple[int, TokenLogprobs | None]
@@ -56,7 +59,7 @@ Sampled = tuple[int, TokenLogprobs | None]
 def process_logits(logits: NDArray, queries: Sequence[TokenQuery], vocabulary: int, backend: Backend) -> list[Sampled]:
     """Answers one query per row of ``logits``. ``vocabulary``: number of tokens that the tokenizer has; models may have logits for more.
 
-    Temperature 0 is greedy. Otherwise the order is: penalties; ``top_k`` (0 = all); ``top_p`` (Holtzman et al., 2020); ``min_p``. Logprobs
+    Temperature 0 is greedy. Otherwise the order is: bias, penalties and mask; ``top_k`` (0 = all); ``top_p`` (Holtzman et al., 2020); ``min_p``. Logprobs
     are those before any sampling parameter. Raises :class:`ComputeError` for NaN or infinite logits; minus infinity only rules a token out.
     """
     _expect_finite(logits.max(axis=1, initial=-np.inf))
@@ -89,12 +92,12 @@ def _expect_finite(largest: NDArray) -> None:
 
 
 def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
-    """Returns ``logits`` [vocabulary] with penalties and suppressed tokens applied.
+    """Returns ``logits`` [vocabulary] with bias, penalties, suppressed tokens and mask applied.
 
     ``repetition_penalty`` divides the positive logits of tokens in prompt and completion and multiplies the negative ones (Keskar et al.,
     2019). ``presence_penalty`` is subtracted once for a token in the completion, ``frequency_penalty`` for each occurrence.
     """
-    if not (query.prompt or query.answer or query.suppressed):
+    if not (query.prompt or query.answer or query.suppressed or query.logit_bias or query.mask):
         return logits
     logits, sampling = logits.copy(), query.sampling
 
@@ -102,6 +105,8 @@ def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
         ids = np.array(tokens, np.int64)
         return ids[(ids >= 0) & (ids < len(logits))]
 
+    if biases := {token: bias for token, bias in query.logit_bias if token < len(logits)}:
+        logits[list(biases)] += np.array(list(biases.values()), np.float32)
     if sampling.repetition_penalty != 1.0:
         seen, penalty = known([*query.prompt, *query.answer]), np.float32(sampling.repetition_penalty)
         logits[seen] = np.where(logits[seen] > 0, logits[seen] / penalty, logits[seen] * penalty)
@@ -110,6 +115,11 @@ def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
         logits[list(counts)] -= less.astype(np.float32)
     if len(suppressed := known(list(set(query.suppressed)))) < len(logits):
         logits[suppressed] = -np.inf
+    if query.mask:
+        allowed = np.unpackbits(np.frombuffer(query.mask, np.uint8), count=len(logits), bitorder="little").view(bool)
+        np.copyto(logits, -np.inf, where=~allowed)
+        if logits.max() == -np.inf:  # The model rules out all that the grammar allows.
+            logits[allowed] = 0.0
     return logits
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import math
+import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
@@ -18,6 +20,7 @@ from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _LENGTH_BYTES = 8
+_MASK_BYTES_MOST = 1 << 20
 
 
 def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> bytes:
@@ -28,8 +31,11 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> by
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
     for query in head["work"]["questions"]:
-        if not query["suppressed"]:  # Version 0.2.0 does not know the field.
-            del query["suppressed"]
+        # A mask has a bit for each token, but most bits are equal.
+        query["mask"] = query["mask"] and base64.b64encode(zlib.compress(query["mask"], 1)).decode()
+        for name in ("suppressed", "logit_bias", "mask"):
+            if not query[name]:  # Older versions do not know the field.
+                del query[name]
     text = json.dumps(head, separators=(",", ":")).encode()
     return b"".join(
         (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(value.tobytes() for value in values.values()))
@@ -40,14 +46,18 @@ def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
     at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
     head = json.loads(data[_LENGTH_BYTES:at])
     batch = head["work"]
-    batch["questions"] = [
-        TokenQuery(**(query | {"sampling": Sampling(**query["sampling"])})) for query in batch["questions"]
-    ]
+    batch["questions"] = list(map(_query, batch["questions"]))
     values = {}
     for vnode, slot, *shape in head["values"]:
         value = values[VNodeId(vnode), slot] = np.frombuffer(data, np.float32, math.prod(shape), at).reshape(shape)
         at += value.nbytes
     return head["group"], Batch(**batch), values
+
+
+def _query(values: dict[str, Any]) -> TokenQuery:
+    mask = zlib.decompressobj().decompress(base64.b64decode(values.get("mask", "")), _MASK_BYTES_MOST)
+    values.update(sampling=Sampling(**values["sampling"]), mask=mask)
+    return TokenQuery(**values)
 
 
 def pack_sampled(engine: int, sampled: Sequence[Sampled]) -> bytes:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
-from dcnr.protocol.inference import RANGES, Ask
+from dcnr.protocol.inference import LOGIT_BIAS_MOST, RANGES, Ask, Constraint
 
 TOO_LONG = "This model's maximum context length is"
 """Start of the message by which programs recognize that the context length is exceeded."""
@@ -40,6 +40,10 @@ def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
     """Raises :class:`UsageError` for an invalid request. ``context``: maximum sequence length. ``vocabulary``: number of valid token ids."""
     length = len(ask.prompt) - ask.given + ask.max_tokens - only_scores(ask.max_tokens, ask.prompt_logprobs)
     values = ((name, getattr(ask.sampling, name), possible) for name, possible in RANGES.items())
+    constraint = ask.constraint or Constraint()
+    biased = {
+        token for token, bias in constraint.logit_bias if 0 <= token < vocabulary and abs(bias) <= LOGIT_BIAS_MOST
+    }
     obstacles = (
         (not ask.prompt, "the prompt is empty: it needs at least one token"),
         (not 0 <= ask.given < max(len(ask.prompt), 1), "the given tokens must be the end of the prompt, after at least one other"),
@@ -51,6 +55,9 @@ def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
         *((not least <= value <= most, f"{name} is {value}, expected {least:.10g} to {most:.10g}") for name, value, (least, most) in values),
         (len(ask.stop) > limits.max_stop_tokens, f"{len(ask.stop)} stop tokens were given, expected at most {limits.max_stop_tokens}"),
         (ask.logprobs > limits.max_logprobs, f"logprobs is {ask.logprobs}, expected at most {limits.max_logprobs}"),
+        (len(constraint.logit_bias) > min(len(biased), limits.max_logit_bias), f"logit_bias must have at most {limits.max_logit_bias} different tokens below {vocabulary}, with values from -100 to 100"),
+        (constraint.grammar and not ask.stop, "a completion with a grammar needs a stop token with which it can end"),
+        (constraint.grammar and ask.min_tokens, "min_tokens cannot be combined with a grammar, which decides where a completion may end"),
     )  # fmt: skip
     for violated, reason in obstacles:
         if violated:

@@ -16,6 +16,9 @@ FINGERPRINT_DIGITS = 12
 """Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
+CONSTRAINTS = "llguidance-"
+"""Prefix of the PNode feature of supporting :class:`Constraint`. The version of llguidance follows, because token masks depend on it."""
+LOGIT_BIAS_MOST = 100.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +56,20 @@ RANGES: Final[Mapping[str, Range]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Constraint(Message):
+    """Restricts or biases the tokens of a completion. The client sets ``tokenizer`` and ``feature`` for the replica that it asks."""
+
+    grammar: str = ""
+    """A grammar in llguidance's Lark syntax. Stop tokens are only sampled when the completion matches it; '' = any text."""
+    logit_bias: tuple[tuple[int, float], ...] = ()
+    """Token ids, each with a value from -100 to 100 that is added to its logit."""
+    tokenizer: str = ""
+    """The sha256 of the tokenizer's file, which gives each token's bytes."""
+    feature: str = ""
+    """The PNode feature, beginning with :data:`CONSTRAINTS`, that computes the token masks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Ask(Message):
     """An inference request to a replica: a stream of :class:`Answered`. Replicas of one serving class give the same completion, so on
     failover another replica continues from the tokens so far."""
@@ -76,6 +93,8 @@ class Ask(Message):
     """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
     cache_salt: str = ""
     """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told."""
+    constraint: Constraint | None = None
+    """PNodes without a feature that begins with :data:`CONSTRAINTS` ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -241,6 +260,8 @@ class ServeModel(Message):
     """Longest sequence to serve, as far as memory allows; 0 = the model's declared input length, which is all that older PNodes serve."""
     threads: int = 0
     """Most threads for the replica; 0 = as the PNode chooses, which may be all cores of its machine."""
+    tokenizer: str = ""
+    """The sha256 of the tokenizer's file, which the PNode downloads for the first request with a grammar; '' = there is none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -45,6 +45,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     numeric_class, class_facts, gflops = measure_kernels(threads, portable)
     logger.info("numeric class %s, %.1f GFLOP/s", numeric_class, gflops)
     from dcnr.compute.numeric_class import requirements
+    from dcnr.inference.constraints.matcher import constraints_feature
     from dcnr.model.compatibility import catalogue_digest, offered
     from dcnr.session.recipe import FEATURES, PORTABLE
     from dcnr.system.memory import available_bytes
@@ -66,7 +67,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
         catalogue=catalogue_digest(),
         hostname=socket.gethostname(),
         node_types=offered(),
-        features=tuple(name for name in FEATURES if portable or name != PORTABLE),
+        features=(*(name for name in FEATURES if portable or name != PORTABLE), constraints_feature()),
         contributing_class=numeric_class if threads == 1 else "",
         libraries=requirements(),
     )

@@ -40,13 +40,16 @@ def run_gateway(
     precision: str = "",
     public_url: str = "",
     tls: ssl.SSLContext | None = None,
+    model: str = "",
+    warn: Callable[[str], None] = logger.warning,
     ready: Callable[[str], None] = lambda address: None,
 ) -> None:
     """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
 
     ``keys``: API keys, of which every request needs one; () = none does. ``hosts``: further host names that clients may use if ``listen``
     is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``.
-    ``public_url``: the address in personal links. ``tls``: serve HTTPS with this certificate. ``ready`` is called with the address, unless this is a child of `dcnr up`.
+    ``public_url``: the address in personal links. ``tls``: serve HTTPS with this certificate. ``model``: the default model, which is
+    kept loaded; '' = ``current``, loaded on demand. ``ready`` is called with the address, unless this is a child of `dcnr up`.
     """
     from dcnr.gateway.middleware import Access
 
@@ -66,7 +69,7 @@ def run_gateway(
         allowed = frozenset(name.lower() for name in names) if is_loopback(host) else None
         access = Access(keys=keys, hosts=allowed, origins=frozenset(origins), public_url=public_url)
         url = public_url or reachable_url("https" if tls else "http", address)
-        asyncio.run(_serve(network, listener, access, precision, url, tls, announce))
+        asyncio.run(_serve(network, listener, access, precision, url, tls, model, warn, announce))
 
 
 async def _serve(
@@ -76,6 +79,8 @@ async def _serve(
     precision: str,
     url: str,
     tls: ssl.SSLContext | None,
+    model: str,
+    warn: Callable[[str], None],
     ready: Callable[[], None],
 ) -> None:
     from dcnr.client.dashboard.watch import DashboardFeed
@@ -88,11 +93,13 @@ async def _serve(
     async with (
         connect_async(network) as client,
         ChatTemplates() as templates,
-        TextModels(client, templates, precision) as models,
+        TextModels(client, templates, precision, warn) as models,
         DashboardFeed(client, access.public_url) as watch,
     ):
         people = People(client, _read_examples, client.limits)
-        server = server_of(application(models, access, watched=watch, people=people), tls=tls)
+        if model:
+            await models.keep_loaded(model)
+        server = server_of(application(models, access, watched=watch, people=people, default_model=model), tls=tls)
 
         def end(number: int) -> None:
             watch.end()  # Dashboards would stay connected for ever.

@@ -26,6 +26,7 @@ from dcnr.runtime import frames
 
 if TYPE_CHECKING:
     from dcnr.inference.compiler import Backend
+    from dcnr.inference.constraints.matcher import Vocabulary
     from dcnr.inference.loop import Codec
     from dcnr.model.network import Network
 
@@ -118,7 +119,18 @@ def protobuf_codec() -> Codec:
     from dcnr.transport.grpc.codec import from_proto, parse, to_proto
     from dcnr.transport.grpc.generated.messages_pb2 import Ask
 
-    return Codec(lambda data: from_proto(parse(Ask, data)), lambda output: to_proto(output).SerializeToString())
+    return Codec(
+        lambda data: from_proto(parse(Ask, data)), lambda output: to_proto(output).SerializeToString(), load_vocabulary
+    )
+
+
+def load_vocabulary(data: bytes, size: int) -> Vocabulary:
+    """Loads the first ``size`` tokens of a ``tokenizer.json`` for constrained decoding. Raises :class:`~dcnr.errors.InvalidData`."""
+    from dcnr.data.text.tokenizer import load_tokenizer
+    from dcnr.inference.constraints.matcher import Vocabulary
+
+    tokenizer = load_tokenizer(data)
+    return Vocabulary(tokenizer.token_bytes(size), tokenizer.special)
 
 
 if __name__ == "__main__":

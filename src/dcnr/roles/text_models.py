@@ -6,7 +6,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -19,6 +19,7 @@ from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, U
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
+from dcnr.inference.chat.tools import with_template_ids
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
 from dcnr.model.graph import Definition
@@ -75,12 +76,13 @@ class UncachedGenerator:
         prompt_logprobs: bool,
         min_tokens: int,
         cache_salt: str = "",
+        constraint: m.Constraint | None = None,
     ) -> AsyncGenerator[TokenChunk]:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
-        if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens:
+        if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens or constraint:
             raise NotInThisVersion(
-                "this model is generated without a KV cache, so it only has the settings temperature, top_p and seed, and no logprobs or "
-                "min_tokens"
+                "this model is generated without a KV cache, so it only has the settings temperature, top_p and seed, and no logprobs, "
+                "min_tokens, logit_bias or structured output"
             )
         request = m.Generate(
             target=self.target,
@@ -132,6 +134,7 @@ class TextModel(ChatFormat):
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
+        messages = with_template_ids(messages, self.chat_template)
         messages, variables = await asyncio.to_thread(self.escaped, [messages, variables])
         text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
         tokens = await self.tokenizer.tokenize(text, begins=self.adds_prefix)
@@ -159,13 +162,26 @@ class TextModels:
         self._networks: dict[NetworkId, Network | Definition] = {}
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
+        self._kept = ExitStack()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._kept.close()
         for answers in self._answers.values():
             await answers.close()
+
+    async def keep_loaded(self, name: str) -> None:
+        """Waits until a replica of the model is ready, and keeps it from being unloaded while idle. Warns of why no PNode loads it."""
+        generator, said = (await self.model(name)).generator, ""
+        if isinstance(generator, CachedGenerator):
+            replicas = generator.answers.replicas
+            self._kept.enter_context(replicas.used())
+            while not replicas.ready:
+                if replicas.reason not in ("", said):
+                    self._warn(f"waiting for a PNode: {(said := replicas.reason)}")
+                await replicas.changed(self._client.limits.heartbeat_interval_s)
 
     async def models(self) -> list[Listed]:
         """Lists ``current``, the releases, and the models and sessions with a checkpoint, as far as they have a tokenizer."""

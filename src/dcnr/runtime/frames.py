@@ -11,7 +11,7 @@ HEAD_BYTES = _HEAD.size
 DATA = 0
 """Kind of frame with an inference request or response chunk (protobuf), or with a data-parallel worker's task or result."""
 END = 1
-"""Kind of frame that ends or cancels an inference request. For a data-parallel worker, it cancels a task or reports its failure."""
+"""Kind of frame that ends or cancels an inference request; any text is why it was refused. For a data-parallel worker, it cancels a task or reports its failure."""
 STATE = 2
 """Kind of frame with a serving process's settings or status (JSON), or with a data-parallel worker's last result before it exits."""
 PART = 3
@@ -20,6 +20,10 @@ AGAIN = 4
 """Frame with JSON for an audit: the receipt of a response whose tokens are to be sampled again, and parts of these tokens."""
 ALIVE = 5
 """Keepalive frame. A serving process echoes it between two steps. A data-parallel worker sends it while it waits for a group machine."""
+TOKENIZER = 6
+"""Frame with the ``tokenizer.json`` of a served model, which a serving process gets before its first request with a grammar."""
+COMPILED = 7
+"""Frame with which a serving process tells its own main loop that the grammar of a request is compiled."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:

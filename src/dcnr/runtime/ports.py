@@ -104,6 +104,9 @@ class ObjectTransfer(Protocol):
     ) -> bytes:
         """Download an object and check its sha256. ``address``: of another PNode, which is only retried after progress."""
 
+    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
+        """Download a shard or a tokenizer by its key in the store, and check its sha256."""
+
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:

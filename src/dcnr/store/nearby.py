@@ -69,6 +69,9 @@ class NearbyTransfer:
                         return data
         return await self._service.get_object(peer, session, sha256, token, address)
 
+    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
+        return await self._service.get_dataset_object(key, token, peer)
+
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:

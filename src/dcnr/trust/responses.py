@@ -17,7 +17,8 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.protocol.inference import Ask, Sampling
+from dcnr.protocol.inference import Ask, Constraint, Sampling
+from dcnr.session.dataset import is_sha256
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
 
@@ -53,7 +54,8 @@ class ResponseReceipt:
     """In an auditor's receipt, the id of the audited one, whose tokens were teacher-forced; empty for an original response."""
     min_tokens: int = 0
     suppressed: tuple[int, ...] = ()
-    """Tokens that could not be sampled before the response had ``min_tokens``."""
+    """Tokens that could not be sampled before the response had ``min_tokens``, or before it matched the grammar."""
+    constraint: Constraint | None = None
 
     @staticmethod
     def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> ResponseReceipt:
@@ -68,13 +70,16 @@ class ResponseReceipt:
             sampling=ask.sampling,
             tokens=tuple(tokens),
             min_tokens=ask.min_tokens,
-            suppressed=ask.stop if ask.min_tokens else (),
+            suppressed=ask.stop if ask.min_tokens or ask.constraint else (),
+            constraint=ask.constraint,
         )
 
     def to_bytes(self) -> bytes:
         values = asdict(self)
-        if not self.min_tokens:  # Then version 0.2.0 reads it, too.
-            del values["min_tokens"], values["suppressed"]
+        if self.constraint is None:  # Then older versions read it, too.
+            del values["constraint"]
+            if not self.min_tokens:
+                del values["min_tokens"], values["suppressed"]
         return json_bytes(values)
 
     @staticmethod
@@ -94,6 +99,7 @@ class ResponseReceipt:
                 audit=Sha256(str(value["audit"])),
                 min_tokens=int(value.get("min_tokens", 0)),
                 suppressed=tuple(map(int, value.get("suppressed", ()))),
+                constraint=_constraint(value["constraint"]) if "constraint" in value else None,
             )
             if receipt.to_bytes() != data:
                 raise ValueError("it is not in its canonical form")
@@ -118,13 +124,30 @@ class ResponseReceipt:
             min_tokens=min(self.min_tokens, given),
             stop=self.suppressed,
             sampling=self.sampling,
+            constraint=self.constraint,
         )
+
+    @property
+    def tokenizer(self) -> Sha256:
+        """Hash of the tokenizer's file if recomputing the response needs it, for a grammar; else ''."""
+        return Sha256(self.constraint.tokenizer if self.constraint and self.constraint.grammar else "")
 
     def check(self, signed: Signed, verify: Verify) -> None:
         """Raises :class:`ProtocolError` unless ``signed`` is this receipt with a valid signature of its PNode."""
         authentic = signed.body == self.to_bytes() and may_have(self.peer, signed.key)
         if not authentic or not is_signed(signed, ANSWER, verify):
             raise ProtocolError(f"PNode {self.peer[:12]} has not signed this answer")
+
+
+def _constraint(value: Any) -> Constraint:
+    if value["grammar"] and not is_sha256(str(value["tokenizer"])):
+        raise ValueError("its grammar has no tokenizer")
+    return Constraint(
+        grammar=str(value["grammar"]),
+        logit_bias=tuple((int(token), _number(bias)) for token, bias in value["logit_bias"]),
+        tokenizer=str(value["tokenizer"]),
+        feature=str(value["feature"]),
+    )
 
 
 def _number(value: Any) -> Any:
@@ -202,7 +225,7 @@ class WrongResponse:
     @property
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the response."""
-        return tuple(sorted(set(self.states.values())))
+        return tuple(sorted({*self.states.values(), self.answer.tokenizer} - {Sha256("")}))
 
     def check(self, verify: Verify) -> None:
         """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part belongs to another response."""

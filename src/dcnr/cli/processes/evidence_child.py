@@ -192,9 +192,10 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
     """Regenerates a disputed inference response. Returns this machine's serving class and, if it matches, the tokens."""
+    from dcnr.inference.constraints.matcher import GrammarMatcher
     from dcnr.inference.engine import Engine
     from dcnr.inference.model_runner import load
-    from dcnr.roles.serving import chosen_backend
+    from dcnr.roles.serving import chosen_backend, load_vocabulary
 
     if evidence.precision not in SERVING_PRECISIONS:
         raise ComputeError(f"this version does not know the precision {evidence.precision!r:.40}")
@@ -223,14 +224,20 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
         context=model.decoder.context,
         limits=replace(LIMITS, max_num_seqs=1),
     )
+    matcher = None
     try:
         check_question(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
+        if answer.tokenizer:
+            vocabulary = load_vocabulary(objects[answer.tokenizer], model.vocabulary)
+            matcher = GrammarMatcher(vocabulary, ask, len(answer.tokens))
     except UsageError as error:
         raise ComputeError(f"the response cannot be computed: {error}") from error
     tokens: list[int] = []
-    engine.add_request(0, ask, resample=len(answer.tokens))
+    engine.add_request(0, ask, len(answer.tokens), matcher)
     while engine.ready:
         tokens += (token for _, part in engine.step(model)[1] for token in part.tokens)
+    if engine.failures:
+        raise ComputeError(f"the response cannot be computed: {engine.failures[0]}")
     return {"serving_class": serving_class, "tokens": tokens}
 
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.chat.records import Conversation
 from dcnr.errors import InvalidData, UsageError
 from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.inference.chat.tools import reads_tools, with_template_ids, writes_calls
 from dcnr.inference.special_tokens import document_separator
 from dcnr.session.chat import Example
 
@@ -23,7 +25,7 @@ BATCH_CHARACTERS = 1_000_000
 TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
-Messages = Sequence[Mapping[str, str]]
+Messages = Sequence[Mapping[str, Any]]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,9 +67,13 @@ class ChatTokenizer:
 
     async def tokenized(self, conversations: Iterable[Conversation]) -> AsyncIterator[Tokenized]:
         """Yields each conversation, in order. Raises :class:`InvalidData` with the place of one that the template refuses."""
+        template = self._chat.chat_template
         for batch in self._batches(conversations):
-            fitting = [one for one in batch if one.answers and one.length <= self._limit]
-            escaped = [self._chat.escaped(one.conversation.messages[: one.answers[-1] + 1]) for one in fitting]
+            fitting = [one for one in batch if one.answers and one.length <= self._limit and self._shows_tools(one)]
+            escaped = [
+                self._chat.escaped(with_template_ids(one.conversation.messages[: one.answers[-1] + 1], template))
+                for one in fitting
+            ]
             # The last answers come first, because the work for the earlier ones grows with the square of the length.
             lasts = await self._examples(list(map(_Turn, fitting, escaped)))
             earlier = [
@@ -83,6 +89,14 @@ class ChatTokenizer:
                     one.examples.clear()
                 yield one
 
+    def _shows_tools(self, one: Tokenized) -> bool:
+        """Refuses a conversation with tools or calls that the template would silently leave out. Returns whether it is kept."""
+        template = self._chat.chat_template
+        if one.conversation.uses_tools and not (reads_tools(template) and writes_calls(template)):
+            reason = "found tools, but the model's chat template has none. Choose a model with tools, or remove such examples"
+            self._refuse(_Turn(one, ()), reason)
+        return not one.refused
+
     def _batches(self, conversations: Iterable[Conversation]) -> Iterator[list[Tokenized]]:
         token_characters = max(self._chat.tokenizer.longest, TOKEN_CHARACTERS_LEAST)
         batch: list[Tokenized] = []
@@ -91,9 +105,12 @@ class ChatTokenizer:
             messages = conversation.messages
             # A first message has no prompt, so it is only context.
             answers = [
-                n for n, one in enumerate(messages) if n and one["role"] == "assistant" and one["content"].strip()
+                n
+                for n, one in enumerate(messages)
+                if n and one["role"] == "assistant" and (one["content"].strip() or "tool_calls" in one)
             ]
-            characters = [len(one["content"]) for one in messages]
+            characters = [len(one["content"]) + len(str(one.get("tool_calls", ""))) for one in messages]
+            characters[:1] = [sum(characters[:1]) + sum(len(str(tool)) for tool in conversation.tools)]
             least = sum(characters[: answers[-1] + 1]) // token_characters if answers else 0
             batch.append(Tokenized(conversation=conversation, answers=answers, length=least))
             size += (sum(characters) + len(self._chat.chat_template) + 200) * max(1, len(answers))
@@ -140,8 +157,9 @@ class ChatTokenizer:
     async def _rendered(self, turns: Sequence[_Turn]) -> list[tuple[str, str]]:
         """Renders the messages of each turn without and with its answer."""
         inputs = [
-            {**self._named, "messages": messages, "add_generation_prompt": prompts}
+            {**self._named, "messages": messages, "add_generation_prompt": prompts, "tools": tools}
             for turn in turns
+            for tools in (self._chat.escaped(turn.owner.conversation.tools) or None,)
             for messages, prompts in ((turn.messages[:-1], True), (turn.messages, False))
         ]
         texts = []

@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.data.chat.fields import NoExample, fields_of, has_example, is_message_list, plain
-from dcnr.data.chat.forms import DECODER, UNTRAINABLE, excerpt
+from dcnr.data.chat.forms import UNTRAINABLE
+from dcnr.data.chat.json_values import DECODER, excerpt
+from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.tables import dialect as dialects
 from dcnr.data.tables.dialect import SEPARATORS, UNQUOTED, Dialect
@@ -195,7 +197,8 @@ class RecordFile:
         with parquet_records.opened(self.path) as table:
             self.names = table.schema_arrow.names
             used = self._fields("").values()
-            names = [name for name in self.names if self.glance or name in used or plain(name) in UNTRAINABLE]
+            known = (*UNTRAINABLE, *TOOL_FIELDS, *CALL_FIELDS)
+            names = [name for name in self.names if self.glance or name in used or plain(name) in known]
             row = 0
             for batch in parquet_records.batches(table, names):
                 for values in zip(*map(_cells, batch.columns), strict=True):
@@ -212,4 +215,19 @@ def _cells(column: Any) -> list[object]:
     if types.is_primitive(column.type) or types.is_decimal(column.type):
         column = column.cast("string")
     values: list[object] = column.to_pylist()
-    return [value.decode(errors="surrogateescape") if isinstance(value, bytes) else value for value in values]
+    return [
+        value.decode(errors="surrogateescape") if isinstance(value, bytes) else _unpadded(value) for value in values
+    ]
+
+
+def _unpadded(value: object, in_call: bool = False) -> object:
+    """Removes the nulls with which parquet gives each tool and each call the keys of all others."""
+    if isinstance(value, list):
+        return [_unpadded(inner, in_call) for inner in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        key: _unpadded(inner, in_call or key in ("parameters", "arguments"))
+        for key, inner in value.items()
+        if inner is not None or not in_call
+    }

@@ -7,21 +7,21 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dcnr.data.chat.fields import is_message_list, plain
+from dcnr.data.chat.json_values import DECODER, excerpt
+from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, link_results, parsed, read_calls, read_tools
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
 
-Message = dict[str, str]
+Message = dict[str, Any]
 
-DECODER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=lambda name: None if name == "NaN" else name)
-"""Parses JSON with numbers as the text that was typed. NaN is how pandas marks an empty cell."""
 ROLES = {
     **dict.fromkeys(("system", "developer"), "system"),
     **dict.fromkeys(("user", "human"), "user"),
-    **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", "ai"), "assistant"),
+    **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", "ai", "functioncall"), "assistant"),
+    **dict.fromkeys(("tool", "function", "observation", "ipython"), "tool"),
 }
 UNTRAINABLE = {
-    **dict.fromkeys(("tool", "tools", "toolcall", "toolcalls", "tooluse", "toolresult", "observation"), "tool calls"),
-    **dict.fromkeys(("function", "functions", "functioncall"), "tool calls"),
+    **dict.fromkeys(("toolcall", "tooluse", "toolresult"), "tool calls other than those of OpenAI and ShareGPT"),
     **dict.fromkeys(("image", "images", "imageurl", "inputimage"), "images"),
     **dict.fromkeys(("audio", "audios", "inputaudio", "video", "videos"), "audio and video"),
 }
@@ -39,6 +39,8 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
         # A column of a spreadsheet can have such a name, too.
         if name not in fields.values() and (has_messages or not isinstance(value, str) or value.startswith(("[", "{"))):
             _refuse_untrainable("field", name, value)
+            if plain(name) in CALL_FIELDS and not _is_empty(value):
+                raise InvalidData(f"found the field {name[:40]!r}, expected tool calls within a list of messages")
     if has_messages:
         messages = [] if _is_empty(listing) else list(_listed(listing, fields["messages"]))
     else:
@@ -46,7 +48,18 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
     system = _cell(parts.get("system"), fields.get("system", ""))
     if system and messages and messages[0]["role"] != "system":
         messages.insert(0, _message("system", system))
+    link_results(messages)
     return messages
+
+
+def tools_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[dict[str, Any]]:
+    """Returns the tools that a record offers, as chat templates read them. Raises :class:`InvalidData`."""
+    for name, value in record.items():
+        # A column of a spreadsheet can have such a name, too.
+        is_text = isinstance(value, str) and not value.lstrip().startswith(("[", "{"))
+        if plain(name) in TOOL_FIELDS and name not in fields.values() and not (is_text or _is_empty(value)):
+            return read_tools(value, repr(name))
+    return []
 
 
 def _exchange(parts: Mapping[str, object], fields: Mapping[str, str]) -> list[Message]:
@@ -62,7 +75,7 @@ def _exchange(parts: Mapping[str, object], fields: Mapping[str, str]) -> list[Me
     else:
         answers = [_message("assistant", _cell(completion, fields["completion"]))]
     if not messages:
-        if any(answer["content"] for answer in answers):
+        if any(answer["content"] or "tool_calls" in answer for answer in answers):
             raise InvalidData(
                 f"{fields['prompt']!r} is empty, but there is an answer: fill it in, or remove the example"
             )
@@ -74,11 +87,11 @@ def with_messages(value: object) -> object:
     """Returns the list of messages that a cell holds as JSON, or else the cell."""
     if isinstance(value, str) and value.lstrip().startswith("["):
         try:
-            parsed = DECODER.decode(value)
+            listed = DECODER.decode(value)
         except (ValueError, RecursionError):
             return value
-        if is_message_list(parsed) and parsed[0].keys() >= {"role", "content"}:
-            return parsed
+        if is_message_list(listed) and "role" in listed[0] and listed[0].keys() & {"content", "tool_calls"}:
+            return listed
     return value
 
 
@@ -104,17 +117,35 @@ def _listed(value: object, name: str) -> Iterator[Message]:
             _refuse_untrainable("field", key, one)
         # In parquet, every message has the keys of all.
         role = entries.get("role") or entries.get("from")
-        if not isinstance(role, str) or not entries.keys() & {"content", "value"}:
+        calls = next((entries[key] for key in CALL_FIELDS if not _is_empty(entries.get(key))), None)
+        if not isinstance(role, str) or not (calls or entries.keys() & {"content", "value"}):
             raise InvalidData(f"{place}: found {excerpt(given)}, expected role and content, or from and value")
         _refuse_untrainable("role", role)
         if plain(role) not in ROLES:
-            raise InvalidData(f"{place}: found the role {role[:40]!r}, expected system, user or assistant")
+            raise InvalidData(f"{place}: found the role {role[:40]!r}, expected system, user, assistant or tool")
         if str(entries.get("weight")) in ("0", "0.0", "False") and ROLES[plain(role)] == "assistant":
             raise InvalidData(
                 f"{place}: found weight 0, but all answers are trained on: remove the weight, or the example"
             )
         content = entries.get("value") if entries.get("content") is None else entries["content"]
-        yield _message(ROLES[plain(role)], _content(content, place))
+        if plain(role) == "functioncall":
+            calls, content = content, ""
+        if ROLES[plain(role)] == "tool":
+            yield _tool_result(entries, content, place)
+        elif calls is None:
+            yield _message(ROLES[plain(role)], _content(content, place))
+        elif ROLES[plain(role)] == "assistant":
+            yield _message("assistant", _content(content, place)) | {"tool_calls": read_calls(calls, place)}
+        else:
+            raise InvalidData(f"{place}: found tool calls with the role {role[:40]!r}, expected assistant")
+
+
+def _tool_result(entries: Mapping[str, Any], content: object, place: str) -> Message:
+    has_parts = isinstance(content, list) and all(isinstance(part, dict) and "type" in part for part in content)
+    is_data = isinstance(content, dict | list) and not (content and has_parts)
+    text = json.dumps(parsed(content, place), ensure_ascii=False) if is_data else _content(content, place)
+    named = {"name": _text(entries["name"], place)} if entries.get("name") else {}
+    return _message("tool", text) | {"tool_call_id": _text(entries.get("toolcallid"), place)} | named
 
 
 def _content(value: object, place: str) -> str:
@@ -140,7 +171,7 @@ def _cell(value: object, name: str) -> str:
 
 def _text(value: object, place: str) -> str:
     if isinstance(value, str):
-        return value
+        return str(value)
     if value is None or value == []:
         return ""
     if isinstance(value, bool | int | float):
@@ -180,9 +211,3 @@ def _is_empty(value: object) -> bool:
 
 def _message(role: str, content: str) -> Message:
     return {"role": role, "content": content}
-
-
-def excerpt(value: object) -> str:
-    """Returns the beginning of a value for a message, with control characters escaped."""
-    text = repr(value[:80] if isinstance(value, str) else value)
-    return text if len(text) <= 60 else f"{text[:60]}..."

@@ -87,7 +87,8 @@ class _Spool:
             self.refused.add(conversation.where)
         elif not tokenized.examples:
             (self.too_long if tokenized.answers else self.unanswered).add(conversation.where)
-        text = json.dumps([(message["role"], message["content"]) for message in conversation.messages])
+        calls = [call["function"] for message in conversation.messages for call in message.get("tool_calls", ())]
+        text = json.dumps([(message["role"], message["content"]) for message in conversation.messages] + calls)
         for example in tokenized.examples:
             for file, values in zip(self._files, (example.tokens[:-1], example.targets), strict=True):
                 file.write(np.array(values))

@@ -19,10 +19,12 @@ from dcnr.data.chat.fields import (
     is_message_list,
     mentions_chat,
     named,
+    plain,
 )
 from dcnr.data.chat.files import RecordFile, extension
-from dcnr.data.chat.forms import Message, messages_of
+from dcnr.data.chat.forms import Message, messages_of, tools_of
 from dcnr.data.chat.resemblance import resemble_examples
+from dcnr.data.chat.tool_calls import TOOL_FIELDS
 from dcnr.data.remote.splits import is_note
 from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
@@ -41,10 +43,15 @@ _SURROGATES = re.compile("[\ud800-\udfff]+")
 class Conversation:
     """One example for a chat model."""
 
-    messages: tuple[dict[str, str], ...]
-    """Each has a ``role`` (system, user or assistant) and a ``content``, which may be empty."""
+    messages: tuple[Message, ...]
+    """Each has a ``role`` (system, user, assistant or tool) and a ``content``, which may be empty. An answer may have ``tool_calls``."""
     where: str
     """The file and the line or row of the example, for messages."""
+    tools: Sequence[Mapping[str, object]] = ()
+
+    @property
+    def uses_tools(self) -> bool:
+        return bool(self.tools) or any(one["role"] == "tool" or "tool_calls" in one for one in self.messages)
 
 
 def read_conversations(
@@ -76,7 +83,7 @@ def read_conversations(
                 try:
                     names = tuple(file.names or record)
                     fields = fields_by_names(names)
-                    messages = messages_of(record, fields)
+                    messages, tools = messages_of(record, fields), tools_of(record, fields)
                     replaced += sum(_repair(message, invalid_utf8) for message in messages)
                 except InvalidData as error:
                     hint = _hint(record) if isinstance(error, NoExample) and not (used or chosen) else ""
@@ -84,8 +91,9 @@ def read_conversations(
                 if len(seen) < NAMES_MOST:
                     seen.update(dict.fromkeys(names))
                     used.update({name: part for part, name in fields.items() if _counts(part, fields, record)})
+                    used.update({name: "tools" for name in names if tools and plain(name) in TOOL_FIELDS})
                 if messages:
-                    yield Conversation(tuple(messages), f"{path}, {place}")
+                    yield Conversation(tuple(messages), f"{path}, {place}", tools)
         remarks.update(dict.fromkeys(file.remarks))
     for part, name in chosen.items():
         if seen and spelled(name, seen) not in seen:

@@ -38,6 +38,8 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
             with closing(read_conversations([path], {}, notes=notes)) as conversations:
                 for count, conversation in enumerate(conversations, 1):
                     check_batch(count)
+                    if conversation.uses_tools:
+                        raise InvalidData(f"{conversation.where}: examples with tools cannot be submitted for review")
                     *prompt, answer = conversation.messages
                     if answer["role"] != "assistant" or not answer["content"].strip():
                         unanswered += 1

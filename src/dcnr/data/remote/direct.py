@@ -38,8 +38,6 @@ class Service(ObjectTransfer, Protocol):
 
     async def get_dataset(self, name: str, peer: PeerId | None = None) -> tuple[str, bytes]: ...
 
-    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes: ...
-
 
 class DirectTransfer:
     """An :class:`~dcnr.runtime.ports.ObjectTransfer` that reads remote tables directly, with the data service as fallback."""
@@ -106,6 +104,9 @@ class DirectTransfer:
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
         return await self._service.get_object(peer, session, sha256, token, address)
+
+    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
+        return await self._service.get_dataset_object(key, token, peer)
 
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""

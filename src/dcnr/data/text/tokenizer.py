@@ -205,6 +205,10 @@ class Tokenizer:
             raise InvalidData(f"token {error} is not in the tokenizer's vocabulary of {self.vocab}") from None
         return data.removeprefix(b" ") if begins and self._drops_space else data
 
+    def token_bytes(self, count: int) -> list[bytes]:
+        """The bytes of each of the first ``count`` token ids; empty for an id that no token has."""
+        return [self._bytes.get(token, b"") for token in range(count)]
+
     def stream(self, begins: bool = False) -> StreamDecoder:
         """Create an incremental detokenizer. ``begins``: the tokens begin a document."""
         return StreamDecoder(self, begins)

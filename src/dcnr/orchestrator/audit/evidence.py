@@ -27,6 +27,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import remove
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol.base import Signed
+from dcnr.session.dataset import tokenizer_key
 from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
 from dcnr.trust.draws import Draw
@@ -148,6 +149,8 @@ class EvidenceArchive:
         id = Sha256(hashlib.sha256(sealed).hexdigest())
         base = dict(evidence.frozen).values() if isinstance(evidence, WrongSum) else ()
         sources = {sha256: object_key(session, sha256) for sha256 in evidence.objects if sha256 not in base}
+        if isinstance(evidence, WrongResponse) and (tokenizer := evidence.answer.tokenizer) in sources:
+            sources[tokenizer] = tokenizer_key(tokenizer)
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, ()), lambda _: copied())
         return id
 

@@ -168,10 +168,12 @@ class ResponseAudits:
         if len(asked) > AUDITORS_MOST:
             return None
         operators = {nodes[peer].operator for peer in asked if peer in nodes} - {""}
+        needed = {MIN_TOKENS} if response.min_tokens else set()
+        needed |= {response.constraint.feature} if response.constraint else set()
 
         def suits(peer: PeerId, node: Node) -> bool:
             trusted = node.operator not in operators if node.operator else disputed
-            able = not response.min_tokens or MIN_TOKENS in node.capabilities.features
+            able = needed.issubset(node.capabilities.features)
             if not (trusted and able and node.available) or peer in asked or peer in nodes.distrusted:
                 return False
             return served.weights.need.context_on(node, effects) >= len(response.prompt) + len(response.tokens)

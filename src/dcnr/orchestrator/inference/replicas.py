@@ -416,6 +416,7 @@ class ReplicaSet:
                 precision=weights.precision,
                 time_to_live_s=effects.limits.serving_ttl_s,
                 vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+                tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
                 name=weights.name,
                 parts=replica.parts,
                 positions=len(replica.parts) * weights.layout.capacity(replica.context) if replica.parts else 0,

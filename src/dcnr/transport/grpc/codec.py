@@ -29,6 +29,7 @@ _PAIRS: dict[tuple[str, str], Any] = {
     ("Adopted", "versions"): messages_pb2.VNodeVersion,
     ("Adopted", "open_microbatches"): messages_pb2.StepMicrobatch,
     ("Adopted", "scales"): messages_pb2.StepScale,
+    ("Constraint", "logit_bias"): messages_pb2.TokenBias,
     ("Work", "compute"): messages_pb2.MicrobatchRange,
     ("Work", "repeat"): messages_pb2.MicrobatchRange,
     ("Sum", "microbatches"): messages_pb2.MicrobatchRange,
@@ -179,6 +180,13 @@ def _field(owner: type[Any], name: str, hint: Any) -> tuple[str, _Convert, _Conv
             name,
             lambda values: [encode(value) for value in values],
             lambda proto: tuple([decode(value) for value in value_of(proto)]),
+        )
+    if type(None) in typing.get_args(hint):  # A message that may be missing.
+        encode, decode = _item(owner, name, typing.get_args(hint)[0])
+        return (
+            name,
+            lambda value: None if value is None else encode(value),
+            lambda proto: decode(value_of(proto)) if proto.HasField(name) else None,
         )
     encode, decode = _item(owner, name, hint)
     if _is_scalar(_underlying(hint)):

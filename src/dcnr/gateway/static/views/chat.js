@@ -80,7 +80,8 @@ function Question({ message, busy, onEdit }) {
 
 const Answer = ({ message, busy, onRetry, onRate }) => html`
   <div class="message assistant">
-    ${message.content ? html`<${Markdown} text=${message.content} />` : message.writing && html`<p class="muted">Waiting for the answer…</p>`}
+    ${message.reasoning && html`<details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`}
+    ${message.content ? html`<${Markdown} text=${message.content} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
     <${Failure} error=${message.error} />
     ${message.note && html`<p class="muted note">${message.note}</p>`}
     ${!message.writing && html`
@@ -117,7 +118,8 @@ async function complete(chat, messages, signal, show) {
     for await (const { choices, error } of events(await ask("v1/chat/completions", { body, signal }))) {
       if (error) throw error;
       finish = choices[0].finish_reason;
-      show((answer = { ...answer, content: answer.content + (choices[0].delta.content ?? "") }));
+      const { content = "", reasoning = "" } = choices[0].delta;
+      show((answer = { ...answer, content: answer.content + content, ...(reasoning && { reasoning: (answer.reasoning ?? "") + reasoning }) }));
     }
     if (!finish) throw new Error("the connection broke before the answer was complete");
     return finish === "length" ? { ...answer, note: "The answer has reached its length limit." } : answer;
@@ -138,7 +140,7 @@ export function Chat({ me, state }) {
   const slot = chat === draft ? "new" : chat.id;
   const newest = useRef();
   newest.current = chats;
-  const serving = useServing(chat.model, Boolean(writing && !writing.content));
+  const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning));
   const change = (changes) => (chat === draft ? setDraft : save)({ ...chat, ...changes });
   const shown = writing?.id === chat.id ? [...chat.messages.slice(0, -1), { ...writing, writing: true }] : chat.messages;
   useEffect(() => () => stop.current?.abort(), []);

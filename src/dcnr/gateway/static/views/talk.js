@@ -30,7 +30,7 @@ export function Talk({ models }) {
     const [text, before, stop] = [field.value, turns.slice(1 - TURNS), new AbortController()];
     if (!text) return;
     const [path, body] = request(model, before, text);
-    let turn = { model: model.model, chat: model.chat, text, answer: "" };
+    let turn = { model: model.model, chat: model.chat, text, answer: "", reasoning: "" };
     const show = (changes) => setTurns([...before, (turn = { ...turn, ...changes })]);
     field.value = "";
     choose(model.model);
@@ -39,7 +39,8 @@ export function Talk({ models }) {
     try {
       for await (const { choices, error } of events(await ask(path, { body, signal: stop.signal }))) {
         if (error) throw error;
-        show({ answer: turn.answer + (choices[0]?.delta?.content ?? choices[0]?.text ?? "") });
+        const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
+        show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning });
       }
     } catch (error) {
       if (stop.signal.aborted) return;
@@ -60,7 +61,7 @@ export function Talk({ models }) {
         <div class="turns" ref=${log} role="log" aria-label="Conversation" aria-busy=${Boolean(asking)} tabindex="0">
           ${turns.map((turn) => html`
             <div class=${turn.chat ? "turn chat" : "turn"}>
-              <b>${turn.text}</b><span class="answer">${turn.answer}</span>${turn.error && html`<p class="error">${turn.error}</p>`}
+              <b>${turn.text}</b>${turn.reasoning && html`<p class="muted note">${turn.reasoning}</p>`}<span class="answer">${turn.answer}</span>${turn.error && html`<p class="error">${turn.error}</p>`}
             </div>`)}
         </div>`}
       <form class="row" onSubmit=${submit}>

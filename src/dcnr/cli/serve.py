@@ -1,0 +1,68 @@
+"""``dcnr serve``: one model behind the OpenAI-compatible API, with all that it needs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from dcnr.cli.chat import CONTEXT, default_model, running_network
+from dcnr.cli.connection import state_folder
+from dcnr.cli.gateway import KEYS, ApiKeyFileOption, Exposure, ServePrecisionOption, check_precision, open_keys
+from dcnr.cli.hub import from_source, with_hub
+from dcnr.cli.options import NetworkOption, YesOption
+from dcnr.cli.parsing import parse_listen
+from dcnr.cli.show.output import command, say, warn
+
+
+@command
+def serve(
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="[MODEL]",
+            help="A release, a model or a session, OWNER/NAME of the Hugging Face Hub, or a folder with such a model. Default: as for "
+            "`dcnr chat`.",
+        ),
+    ] = "",
+    host: Annotated[
+        str, typer.Option(help="Address to listen on. If other machines reach it, requests need an API key.")
+    ] = "127.0.0.1",
+    port: Annotated[int, typer.Option(min=0, max=65535, help="Port to listen on; 0 = any free one.")] = 8000,
+    api_key_file: ApiKeyFileOption = None,
+    serve_precision: ServePrecisionOption = "",
+    yes: YesOption = False,
+    network: NetworkOption = None,
+) -> None:
+    """Serve a model at an OpenAI-compatible API. If no network runs, one is started, and a model of the hub is downloaded after asking.
+
+    The model stays loaded until Ctrl-C. For HTTPS and browsers of other origins, use `dcnr gateway`.
+    """
+    listen = parse_listen(f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}")
+    check_precision(serve_precision)
+    exposure, state = Exposure.of(listen, "", None, None), state_folder()
+    keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
+    from dcnr.roles.client import connect
+    from dcnr.roles.gateway import run_gateway
+    from dcnr.roles.web import listening, reachable_url
+
+    with listening(listen):  # A port that is taken is reported before a download.
+        pass
+    with running_network(network, "this model") as address:
+        with connect(address) as net:
+            if name and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json")):
+                target = from_source(net, Path(name), yes=yes).release.name
+            else:
+                target = with_hub(net, name or default_model(net), yes, CONTEXT)
+        warn(f"loading {target}")
+        run_gateway(
+            network=address,
+            listen=listen,
+            home=state / "serve" / str(port),
+            keys=keys,
+            precision=serve_precision,
+            model=target,
+            warn=warn,
+            ready=lambda at: say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)"),
+        )

@@ -1,0 +1,166 @@
+"""``/v1/responses``: OpenAI's Responses API without stored state. It is a chat completion in another JSON format."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from dcnr.errors import DCNRError
+from dcnr.gateway.errors import described
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import GenerationRequest, gateway_of, read_chat, read_request
+from dcnr.gateway.text_stream import TextChunk
+from dcnr.gateway.tokenization import logprob_entries
+from dcnr.gateway.unsupported import refuse_unsupported_in_responses
+from dcnr.gateway.writing import ResponseWriter, event, respond
+from dcnr.protocol.inference import LENGTH
+
+_ITEMS = {"reasoning": ("rs", "reasoning_text"), "message": ("msg", "output_text"), "function_call": ("fc", "")}
+"""For each type of output item, the prefix of its id and the type of its content."""
+
+
+async def _create(request: Request) -> Response:
+    gateway = gateway_of(request)
+    fields, model = await read_request(request, chat=True)
+    refuse_unsupported_in_responses(fields)
+    top = fields.integer("top_logprobs", 0, 0, gateway.limits.http_logprobs)
+    included = fields.get("include")
+    scored = top or (isinstance(included, list) and "message.output_text.logprobs" in included)
+    generation = await read_chat(
+        gateway, fields, model, "input", fields.fields("text").fields("format"), logprobs=top if scored else -1
+    )
+    return await respond(gateway, _ItemWriter(generation, fields))
+
+
+class _ItemWriter(ResponseWriter):
+    """Turns the chunks of one completion into output items, and into the events that build them."""
+
+    def __init__(self, generation: GenerationRequest, fields: Fields) -> None:
+        super().__init__(generation)
+        sampling = generation.completions[0].sampling
+        self._sequence = count()
+        self._items: list[dict[str, Any]] = []
+        self._begun = False
+        self._response: dict[str, Any] = {
+            "id": f"resp_{secrets.token_hex(12)}",
+            "object": "response",
+            "created_at": int(time.time()),
+            "status": "in_progress",
+            "model": generation.name,
+            "output": self._items,
+            **dict.fromkeys(("error", "incomplete_details", "previous_response_id", "usage")),
+            "instructions": fields.text("instructions") or None,
+            "max_output_tokens": fields.get("max_output_tokens"),
+            "metadata": fields.mapping("metadata", "an object of texts"),
+            "parallel_tool_calls": fields.flag("parallel_tool_calls", True),
+            "reasoning": fields.mapping("reasoning", "an object") or None,
+            "store": False,
+            "temperature": sampling.temperature,
+            "text": {"format": {"type": "text"}} | fields.mapping("text", "an object"),
+            "tool_choice": fields.get("tool_choice") or "auto",
+            "tools": fields.get("tools") or [],
+            "top_p": sampling.top_p,
+            "truncation": "disabled",
+        }
+
+    def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
+        self.chunk(0, completions[0])
+        return self._response
+
+    def chunk(self, number: int, chunk: TextChunk) -> bytes:
+        return b"".join(self._events(chunk))
+
+    def end(self, error: DCNRError | None) -> bytes:
+        if error is None:
+            return b""
+        # Clients of the openai package only raise an exception for an event with the key "error".
+        detail = described(error)[1]["error"]
+        self._response |= {"status": "failed", "error": {"code": "server_error", "message": detail["message"]}}
+        shown = {name: detail[name] for name in ("code", "message", "param")}
+        return self._event("error", **shown, error=detail) + self._event("response.failed", response=self._response)
+
+    def _events(self, chunk: TextChunk) -> Iterator[bytes]:
+        if not self._begun:
+            self._begun = True
+            yield self._event("response.created", response=self._response)
+            yield self._event("response.in_progress", response=self._response)
+        if chunk.reasoning:
+            yield from self._add_text("reasoning", chunk.reasoning, [])
+        if chunk.text or (chunk.finish and not chunk.calls and not self._is_open("message")):
+            yield from self._add_text("message", chunk.text, logprob_entries(self.generation.model.tokenizer, chunk))
+        elif self._is_open("message"):
+            self._items[-1]["content"][0]["logprobs"] += logprob_entries(self.generation.model.tokenizer, chunk)
+        for call in chunk.calls:
+            yield from self._open(
+                "function_call", call_id=f"call_{secrets.token_hex(12)}", name=call.name, arguments=""
+            )
+            self._items[-1]["arguments"] = call.arguments
+            yield self._item_event("function_call_arguments.delta", delta=call.arguments)
+            yield self._item_event("function_call_arguments.done", arguments=call.arguments, name=call.name)
+        if chunk.finish:
+            status = "incomplete" if chunk.finish == LENGTH else "completed"
+            yield from self._close("completed" if chunk.calls else status)
+            details = {"reason": "max_output_tokens"} if chunk.finish == LENGTH else None
+            self._response |= {"status": status, "incomplete_details": details, "usage": self._usage()} | self.origin
+            yield self._event(f"response.{status}", response=self._response)
+
+    def _is_open(self, kind: str) -> bool:
+        return bool(self._items) and (self._items[-1]["type"], self._items[-1]["status"]) == (kind, "in_progress")
+
+    def _add_text(self, kind: str, text: str, logprobs: list[dict[str, Any]]) -> Iterator[bytes]:
+        part_kind, is_message = _ITEMS[kind][1], kind == "message"
+        if not self._is_open(kind):
+            members: dict[str, Any] = {"role": "assistant"} if is_message else {"summary": []}
+            yield from self._open(kind, content=[], **members)
+            part = {"type": part_kind, "text": "", **({"annotations": [], "logprobs": []} if is_message else {})}
+            self._items[-1]["content"].append(part)
+            yield self._item_event("content_part.added", content_index=0, part=part)
+        part = self._items[-1]["content"][0]
+        part["text"] += text
+        if is_message:
+            part["logprobs"] += logprobs
+        scores = {"logprobs": logprobs} if is_message else {}
+        yield self._item_event(f"{part_kind}.delta", content_index=0, delta=text, **scores)
+
+    def _open(self, kind: str, **members: Any) -> Iterator[bytes]:
+        yield from self._close("completed")
+        item = {"id": f"{_ITEMS[kind][0]}_{secrets.token_hex(12)}", "type": kind, "status": "in_progress", **members}
+        self._items.append(item)
+        yield self._event("response.output_item.added", output_index=len(self._items) - 1, item=item)
+
+    def _close(self, status: str) -> Iterator[bytes]:
+        for item in self._items[-1:]:
+            for part in item.get("content", ()):
+                done = {name: part[name] for name in ("text", "logprobs") if name in part}
+                yield self._item_event(f"{part['type']}.done", content_index=0, **done)
+                yield self._item_event("content_part.done", content_index=0, part=part)
+            item["status"] = status
+            yield self._event("response.output_item.done", output_index=len(self._items) - 1, item=item)
+
+    def _item_event(self, kind: str, **members: Any) -> bytes:
+        return self._event(
+            f"response.{kind}", item_id=self._items[-1]["id"], output_index=len(self._items) - 1, **members
+        )
+
+    def _event(self, kind: str, **members: Any) -> bytes:
+        return f"event: {kind}\n".encode() + event({"type": kind, "sequence_number": next(self._sequence), **members})
+
+    def _usage(self) -> dict[str, Any]:
+        usage = self.usage
+        return {
+            "input_tokens": usage["prompt_tokens"],
+            "input_tokens_details": usage["prompt_tokens_details"] | {"cache_write_tokens": 0},
+            "output_tokens": usage["completion_tokens"],
+            "output_tokens_details": usage.get("completion_tokens_details", {"reasoning_tokens": 0}),
+            "total_tokens": usage["total_tokens"],
+        }
+
+
+ROUTES = (Route("/v1/responses", _create, methods=["POST"]),)

@@ -1,0 +1,184 @@
+"""Generates the completions of a parsed request, and writes them as JSON or as server-sent events."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from dcnr.errors import DCNRError
+from dcnr.gateway.errors import described
+from dcnr.gateway.generation import Gateway, GenerationRequest
+from dcnr.gateway.text_stream import TextChunk, complete, interleave
+
+
+class ResponseWriter(ABC):
+    """The JSON format of an endpoint, and the token counts of one response so far."""
+
+    def __init__(self, generation: GenerationRequest) -> None:
+        self.generation = generation
+        self.prompt_tokens = sum(map(len, generation.prompts))
+        self.total = TextChunk()
+        """The counts and origins of all chunks so far, without their text."""
+
+    @abstractmethod
+    def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
+        """The body of a response that is not streamed."""
+
+    @abstractmethod
+    def chunk(self, number: int, chunk: TextChunk) -> bytes:
+        """The events for the next chunk of completion ``number``."""
+
+    @abstractmethod
+    def end(self, error: DCNRError | None) -> bytes:
+        """The last events of a stream."""
+
+    @property
+    def origin(self) -> dict[str, Any]:
+        """The members of a response that say which weights and untrusted PNodes have generated it."""
+        untrusted = {"uncertified": sorted(self.total.untrusted)} if self.total.untrusted else {}
+        return {"system_fingerprint": self.total.fingerprint or None, **untrusted}
+
+    @property
+    def usage(self) -> dict[str, Any]:
+        total, prompt = self.total, self.prompt_tokens
+        details = {"completion_tokens_details": {"reasoning_tokens": total.reasoning_tokens}}
+        return {
+            "prompt_tokens": prompt,
+            "completion_tokens": total.tokens,
+            "total_tokens": prompt + total.tokens,
+            "prompt_tokens_details": {"cached_tokens": min(total.cached, prompt)},
+        } | (details if total.reasoning_tokens else {})
+
+
+async def respond(gateway: Gateway, writer: ResponseWriter) -> Response:
+    """Generates all completions of a request, as JSON or as server-sent events. Raises the errors of :meth:`TextModel.stream`."""
+    if writer.generation.stream:
+        return EventStream(_events(gateway, writer))
+    merged = [TextChunk()] * len(writer.generation.completions)
+    async with aclosing(_chunks(gateway, writer)) as chunks:
+        async for number, chunk in chunks:
+            merged[number] = merged[number].merged(chunk)
+    return Response(_json(writer.whole(merged)), media_type="application/json")
+
+
+async def _events(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[bytes]:
+    """Yields server-sent events. The first comes with the first token or keepalive, so an earlier error gets its own HTTP status."""
+    sent, sent_at, failure = False, time.monotonic(), None
+    try:
+        async with aclosing(_chunks(gateway, writer)) as chunks:
+            async for number, chunk in chunks:
+                # Tokens are not visible while a tool call is collected.
+                if chunk.visible or not chunk.tokens or time.monotonic() - sent_at > gateway.limits.http_silence_s:
+                    sent, sent_at = True, time.monotonic()
+                    yield writer.chunk(number, chunk) if chunk.visible else b": waiting\n\n"
+    except DCNRError as error:
+        if not sent:
+            raise
+        failure = error
+    yield writer.end(failure)
+
+
+async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tuple[int, TextChunk]]:
+    """Yields the chunks of all completions with their indexes, and updates usage and metrics."""
+    metrics, generation, began = gateway.metrics, writer.generation, time.monotonic()
+    metrics.prompt_tokens.inc(writer.prompt_tokens)
+    streams = [complete(generation.model, params) for params in generation.completions]
+    async with aclosing(interleave(streams, gateway.limits.http_silence_s)) as chunks:
+        async for number, chunk in chunks:
+            if chunk.tokens and not writer.total.tokens:
+                metrics.first_token_s.observe(time.monotonic() - began)
+            writer.total = writer.total.counted(chunk)
+            metrics.completion_tokens.inc(chunk.tokens)
+            metrics.cached_tokens.inc(chunk.cached)
+            yield number, chunk
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChoiceFormat:
+    """The JSON format of one endpoint's responses."""
+
+    prefix: str
+    """Prefix of the response's ``id``."""
+    kind: str
+    """The ``object`` field of a response that is not streamed."""
+    chunk_kind: str
+    """The ``object`` field of a streamed chunk."""
+    choice: Callable[[int, TextChunk], dict[str, Any]]
+    """Builds an entry of ``choices`` from its index and a whole completion."""
+    chunk: Callable[[int, TextChunk, bool], dict[str, Any]]
+    """Builds a streamed entry of ``choices`` from its index, a chunk, and whether that is the first."""
+
+
+class ChoiceWriter(ResponseWriter):
+    """Writes the responses of the endpoints with ``choices``: chat completions and completions."""
+
+    def __init__(self, generation: GenerationRequest, choice_format: ChoiceFormat) -> None:
+        super().__init__(generation)
+        self._format, self._begun = choice_format, set[int]()
+        self._head = {
+            "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
+            "created": int(time.time()),
+            "model": generation.name,
+        }
+
+    def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
+        choices = [self._format.choice(number, chunk) for number, chunk in enumerate(completions)]
+        return self._object(self._format.kind, choices) | {"usage": self.usage}
+
+    def chunk(self, number: int, chunk: TextChunk) -> bytes:
+        choice = self._format.chunk(number, chunk, number not in self._begun)
+        self._begun.add(number)
+        return self._event([choice], self.usage if self.generation.continuous_usage else None)
+
+    def end(self, error: DCNRError | None) -> bytes:
+        last = self._event([], self.usage) if self.generation.include_usage else b""
+        return (last if error is None else event(described(error)[1])) + b"data: [DONE]\n\n"
+
+    def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
+        return {**self._head, "object": kind, "choices": choices, **self.origin}
+
+    def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None) -> bytes:
+        asked = {"usage": usage} if self.generation.include_usage else {}
+        return event(self._object(self._format.chunk_kind, choices) | asked)
+
+
+def _json(value: Mapping[str, Any]) -> bytes:
+    """Encodes JSON in ASCII, which also holds the lone surrogates that a response may echo from its request."""
+    return json.dumps(value, separators=(",", ":")).encode()
+
+
+def event(value: Mapping[str, Any]) -> bytes:
+    """Encodes a server-sent event in ASCII: clients split lines at U+2028 and other characters that JSON allows in strings."""
+    return b"data: " + _json(value) + b"\n\n"
+
+
+class EventStream(Response):
+    """A response of server-sent events. It always closes their generator, which aborts the requests behind it."""
+
+    def __init__(self, events: AsyncGenerator[bytes]) -> None:
+        self.status_code = 200
+        self.background = None
+        self._events = events
+        # Proxies such as nginx would collect the events.
+        self.init_headers(
+            {"Content-Type": "text/event-stream; charset=utf-8", "Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
+        )
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        begun = False
+        async with aclosing(self._events) as events:
+            async for event in events:
+                if not begun:
+                    begun = True
+                    await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+                await send({"type": "http.response.body", "body": event, "more_body": True})
+        await send({"type": "http.response.body", "body": b"", "more_body": False})

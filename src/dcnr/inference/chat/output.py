@@ -1,0 +1,181 @@
+"""Splits the text of a chat completion into reasoning, content and tool calls while it arrives."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from dcnr.inference.chat.tools import ARGUMENTS, CALL_ID, NAME, CallFormat
+from dcnr.inference.detokenizer import partial_match
+
+REASONING_MARKERS = (("<think>", "</think>"), ("[THINK]", "[/THINK]"))
+"""The markers around a model's reasoning: those of Qwen 3 and DeepSeek R1, and those of Mistral."""
+_SCANNER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=int)
+"""Finds the end of a JSON value. It takes numbers of any size, and raises ``ValueError`` for NaN and Infinity."""
+_BEFORE_VALUE, _AFTER_VALUE = re.compile(r"\s*:\s*"), re.compile(r"\s*([,}])\s*")
+_NAMED_CALL = re.compile(rf"({NAME.pattern})(?:{re.escape(CALL_ID)}\w+)?\s*{re.escape(ARGUMENTS)}\s*")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutputFormat:
+    """What a completion may consist of: reasoning, and then content or tool calls. The default is plain text."""
+
+    reasoning: tuple[str, str] | None = None
+    """The markers before and after reasoning. The first is '' if the prompt ends with it."""
+    schema: dict[str, Any] | None = None
+    """The JSON schema of the content; ``None`` = any text."""
+    calls: CallFormat | None = None
+    """``None`` = no tool may be called."""
+    tools: Mapping[str, dict[str, Any]] = field(default_factory=dict)
+    """The JSON schema of each tool's arguments, by its name."""
+    call_required: bool = False
+    parallel_calls: bool = True
+
+    @property
+    def markers(self) -> frozenset[str]:
+        """The markers that the parser must see even if they are special tokens."""
+        calls = (self.calls.begin, self.calls.closing.strip(), ARGUMENTS, CALL_ID) if self.calls else ()
+        return frozenset((*(self.reasoning or ()), *calls)) - {""}
+
+
+def reasoning_markers(template: str, prompt_end: str) -> tuple[str, str] | None:
+    """The :attr:`OutputFormat.reasoning` of the completion after a prompt that ends with ``prompt_end``."""
+    for begin, end in REASONING_MARKERS:
+        if (begin in template or end in template) and not prompt_end.rstrip().endswith(end):
+            return "" if prompt_end.rstrip().endswith(begin) else begin, end
+    return None
+
+
+class ToolCall(NamedTuple):
+    name: str
+    arguments: str
+    """A JSON object, exactly as the model wrote it."""
+
+
+class Parsed(NamedTuple):
+    reasoning: str = ""
+    content: str = ""
+    calls: tuple[ToolCall, ...] = ()
+
+
+class OutputParser:
+    """Parses one completion. The result does not depend on how its text is divided. Tool calls are returned at the end, whole; text that
+    only begins like a call is content."""
+
+    def __init__(self, output: OutputFormat) -> None:
+        self._output, self._held = output, ""
+        self._state = "start" if output.reasoning else "answer"
+        """``start`` → ``reasoning`` → ``answer`` (before its first character) → ``content`` → ``calls``."""
+        self._strip = False
+        """Whether whitespace at the beginning of the held text only follows a marker."""
+
+    @property
+    def reasoning(self) -> bool:
+        """Whether the text so far ends within reasoning."""
+        return self._state == "reasoning"
+
+    def push(self, text: str, *, last: bool = False) -> Parsed:
+        """Adds text, and returns what has become certain. ``last``: the completion ends here."""
+        self._held += text
+        output, reasoning, content = self._output, "", ""
+        if output.reasoning and self._state == "start":
+            if self._begins(output.reasoning[0]):
+                self._held, self._state, self._strip = (
+                    self._held.lstrip()[len(output.reasoning[0]) :],
+                    "reasoning",
+                    True,
+                )
+            elif last or not self._may_begin(output.reasoning[0]):
+                self._state = "answer"
+        if output.reasoning and self._state == "reasoning":
+            reasoning, found = self._take_until(output.reasoning[1], last)
+            if found:
+                self._held, self._state, self._strip = self._held[len(output.reasoning[1]) :], "answer", True
+        if self._state == "answer":
+            if output.calls and self._begins(output.calls.begin or "{"):
+                self._state = "calls"
+            elif last or not (output.calls and self._may_begin(output.calls.begin or "{")):
+                self._state = "content"
+        if self._state == "content":
+            # A marker within structured content is part of a JSON string.
+            content, found = self._take_until(
+                output.calls.begin if output.calls and output.schema is None else "", last
+            )
+            if found:
+                self._state = "calls"
+        if self._state == "calls" and last:
+            calls, rest = _read_calls(self._held.lstrip() if self._strip else self._held, output)
+            return Parsed(reasoning, content + rest, calls)
+        return Parsed(reasoning, content)
+
+    def _begins(self, marker: str) -> bool:
+        return self._held.lstrip().startswith(marker)
+
+    def _may_begin(self, marker: str) -> bool:
+        return marker.startswith(self._held.lstrip())
+
+    def _take_until(self, marker: str, last: bool) -> tuple[str, bool]:
+        """Removes and returns the held text before ``marker`` and the whitespace before that, and says whether the marker is there."""
+        if self._strip:
+            self._held = self._held.lstrip()
+            self._strip = not self._held
+        end = self._held.find(marker) if marker else -1
+        if end >= 0:
+            text, self._held = self._held[:end].rstrip(), self._held[end:]
+            return text, True
+        text = self._held
+        if marker and not last:
+            text = text[: len(text) - partial_match(marker, text)].rstrip()
+        self._held = self._held[len(text) :]
+        return text, False
+
+
+def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], str]:
+    """Returns the calls at the beginning of a text, and the text after them."""
+    assert output.calls is not None
+    begin, closing = re.escape(output.calls.begin), re.escape(output.calls.closing.strip())
+    between = re.compile("(?:" + "|".join(filter(None, (begin, closing, r"[\s\[\],;]"))) + ")*")
+    calls, end = list[ToolCall](), 0
+    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end())):
+        # Without a marker, only the name tells a call from an answer in JSON.
+        if not output.calls.begin and found[0].name not in output.tools:
+            break
+        calls.append(found[0])
+        end = found[1]
+    rest = re.sub(rf"^[\s\]]*(?:{closing})?\s*", "", text[end:]) if calls else text
+    return tuple(calls if output.parallel_calls and output.calls.separator else calls[:1]), rest
+
+
+def _read_call(text: str, at: int) -> tuple[ToolCall, int] | None:
+    """Returns the call at a position in any of the formats, and its end; ``None`` if there is none."""
+    try:
+        if named := _NAMED_CALL.match(text, at):
+            end = _SCANNER.raw_decode(text, named.end())[1]
+            name, arguments = named[1], text[named.end() : end]
+        else:
+            members, end = _members(text, at)
+            name, arguments = json.loads(members["name"]), members.get("arguments") or members["parameters"]
+    except (ValueError, KeyError, RecursionError):
+        return None
+    valid = isinstance(name, str) and NAME.fullmatch(name) and arguments.startswith("{")
+    return (ToolCall(name, arguments), end) if valid else None
+
+
+def _members(text: str, at: int) -> tuple[dict[str, str], int]:
+    """Returns the source text of each member of the JSON object at a position, and the object's end. Raises ``ValueError``."""
+    value, end = _SCANNER.raw_decode(text, at)
+    if not isinstance(value, dict) or not value:
+        raise ValueError("expected an object with members")
+    members, at = {}, text.index('"', at)
+    while True:
+        key, at = _SCANNER.raw_decode(text, at)
+        before = _BEFORE_VALUE.match(text, at)
+        assert before is not None
+        after = _AFTER_VALUE.match(text, _SCANNER.raw_decode(text, before.end())[1])
+        assert after is not None
+        members[key], at = text[before.end() : after.start()], after.end()
+        if after[1] == "}":
+            return members, end

@@ -1,0 +1,114 @@
+"""Tool calling in chat templates: the call formats of model families, and the form in which templates read tools and calls."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+NAME = re.compile(r"[A-Za-z0-9_.:-]{1,128}")
+"""The name of a tool. Templates write it without escaping."""
+ARGUMENTS, CALL_ID = "[ARGS]", "[CALL_ID]"
+"""Markers after a tool's name, in the format that writes the name outside of the JSON."""
+_SHORT_ID = re.compile("[A-Za-z0-9]{9}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallFormat:
+    """How a model writes tool calls: ``begin``, ``opening``, the calls with ``separator`` between them, and ``closing``."""
+
+    name: str
+    template: str = ""
+    """Regular expression that finds the format in a chat template."""
+    begin: str = ""
+    """The marker at which a response turns into calls; '' = a call is the whole response."""
+    opening: str = ""
+    arguments_key: str = "arguments"
+    """A call is a JSON object with ``name`` and this key; '' = it is the name, :data:`ARGUMENTS` and the arguments."""
+    separator: str = ""
+    """'' = a message has only one call."""
+    closing: str = ""
+    short_ids: bool = False
+    """Whether the template demands call ids of nine letters or digits."""
+
+
+CALL_FORMATS = (
+    CallFormat(
+        name="Hermes (Qwen 2.5, Qwen 3)",
+        template=r"<tool_call>(\\n|\s)*\{\\?\"name",
+        begin="<tool_call>",
+        separator="\n</tool_call>\n<tool_call>\n",
+        closing="\n</tool_call>",
+    ),
+    CallFormat(
+        name="Mistral with [ARGS]",
+        template=r"\[ARGS\]",
+        begin="[TOOL_CALLS]",
+        arguments_key="",
+        separator="[TOOL_CALLS]",
+        short_ids=True,
+    ),
+    CallFormat(
+        name="Mistral with a JSON list",
+        template=r"\[TOOL_CALLS\]",
+        begin="[TOOL_CALLS]",
+        opening="[",
+        separator=", ",
+        closing="]",
+        short_ids=True,
+    ),
+    CallFormat(name="Llama 3", template=r"\"parameters\\?\": ", arguments_key="parameters"),
+)
+"""The supported formats. The first whose expression is found in a template applies."""
+PLAIN_CALL = CallFormat(name="JSON")
+"""The format of a forced call if the model has no supported one."""
+
+
+def reads_tools(template: str) -> bool:
+    """Whether a chat template reads the variable ``tools``."""
+    return re.search(r"\{%[^%]*\btools\b", template) is not None
+
+
+def writes_calls(template: str) -> bool:
+    """Whether a chat template writes the tool calls of earlier messages. Others would drop them silently."""
+    return "tool_calls" in template
+
+
+def call_format(template: str) -> CallFormat | None:
+    """The format in which a model calls tools; ``None`` = its chat template has no tools, or another format."""
+    formats = CALL_FORMATS if reads_tools(template) else ()
+    return next((one for one in formats if re.search(one.template, template)), None)
+
+
+def template_tool(name: str, description: str, parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """An entry of a template's ``tools``. Serving and fine-tuning both use it, so that their prompts are equal."""
+    function = {
+        "name": name,
+        "description": description,
+        "parameters": parameters or {"type": "object", "properties": {}},
+    }
+    return {"type": "function", "function": function}
+
+
+def template_call(id: str, name: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """An entry of a message's ``tool_calls``. Templates expect the arguments as an object, not as OpenAI's JSON text."""
+    return {"id": id, "type": "function", "function": {"name": name, "arguments": arguments}}
+
+
+def with_template_ids(messages: Sequence[Mapping[str, Any]], template: str) -> Sequence[Mapping[str, Any]]:
+    """Returns the messages with call ids that the template accepts."""
+    if not ((calls := call_format(template)) and calls.short_ids):
+        return messages
+
+    def shortened(entry: Mapping[str, Any], key: str) -> dict[str, Any]:
+        if key not in entry or _SHORT_ID.fullmatch(entry[key]):
+            return dict(entry)
+        return {**entry, key: hashlib.sha256(entry[key].encode()).hexdigest()[:9]}
+
+    result = [shortened(message, "tool_call_id") for message in messages]
+    for message in result:
+        if "tool_calls" in message:
+            message["tool_calls"] = [shortened(call, "id") for call in message["tool_calls"]]
+    return result

@@ -1,0 +1,70 @@
+"""A sandbox process that compiles a grammar and its JSON schemas, because llguidance can compute for ever, fill the memory or crash.
+
+``python -m dcnr.inference.constraints.compilation CPU_S MEMORY_BYTES``. The input is a JSON object with ``grammar``, and ``schemas`` by
+their fields in the request. Each line of the output is ``[field, path, reason]``: what is refused if the process ends before the next one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import resource
+import signal
+import sys
+from bisect import bisect_left
+from collections.abc import Iterator
+
+from dcnr.inference.constraints.matcher import compile_error
+from dcnr.inference.constraints.schemas import Path, Schema, json_rule, transform
+
+Verdict = tuple[str, Path, str]
+"""A field of the request, the path of a subschema in it, and why that is refused; '' = it is not."""
+
+
+def verdicts(grammar: str, schemas: dict[str, Schema], cpu_s: float) -> Iterator[Verdict]:
+    """Yields the verdict that holds if the next step never returns, and at the end the final one."""
+    too_complex = f"it is too complex to compile within {cpu_s:g} s of CPU time"
+    for field, schema in schemas.items():
+        yield field, (), too_complex
+        if error := _error(schema):
+            reason = f"this is not supported: {error}"
+            yield field, (), reason
+            yield field, _culprit(schema, error), reason
+            return
+    yield "", (), too_complex
+    yield "", (), compile_error(grammar)
+
+
+def _error(schema: Schema) -> str:
+    return compile_error(f"start: {json_rule(schema)}")
+
+
+def _culprit(schema: Schema, error: str) -> Path:
+    """Finds the place of an error, which llguidance does not name: the first subschema with which, and all before it, the error occurs."""
+    paths: list[Path] = []
+
+    def listed(inner: Schema, path: Path) -> Schema:
+        paths.append(path)
+        return inner
+
+    def fails(last: int) -> bool:
+        kept = set(paths[: last + 1])
+        return _error(transform(schema, lambda inner, path: inner if path in kept else {})) == error
+
+    transform(schema, listed)
+    return paths[bisect_left(range(len(paths) - 1), True, key=fails)]
+
+
+def main(cpu_s: float, memory_bytes: int) -> None:
+    with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
+        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    request = json.load(sys.stdin.buffer)
+    signal.setitimer(signal.ITIMER_PROF, cpu_s)  # It counts CPU time, so a busy machine does not matter.
+    for verdict in verdicts(request["grammar"], request["schemas"], cpu_s):
+        sys.stdout.write(json.dumps(verdict) + "\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    main(float(sys.argv[1]), int(sys.argv[2]))

@@ -1,0 +1,89 @@
+"""Builds the Lark grammar of a completion with reasoning, structured content or tool calls, as :class:`OutputParser` reads them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+
+from dcnr.inference.chat.output import OutputFormat
+from dcnr.inference.chat.tools import ARGUMENTS, CallFormat
+from dcnr.inference.constraints.schemas import Schema, json_rule
+
+_ANY = "/(?s:.*)/"
+
+
+def grammar_of(output: OutputFormat, special: Mapping[int, str]) -> str:
+    """Returns the grammar for an output with a schema or with tools. ``special``: the tokenizer's special tokens by id."""
+    builder = _Builder({name: token for token, name in special.items() if name in output.markers})
+    answers = []
+    if output.schema is not None and not output.call_required:
+        builder.rules["content"] = json_rule(output.schema)
+        answers.append("SPACE? content")
+    if output.calls is not None:
+        builder.add_calls(output, output.calls)
+        if output.schema is not None or output.call_required:
+            answers.append(f"SPACE? {builder.literal(output.calls.begin)} calls")
+        else:
+            answers += builder.text_or_calls(output.calls.begin, output.reasoning[0] if output.reasoning else "")
+    builder.rules["answer"] = " | ".join(answers)
+    reasoning = builder.reasoning(*output.reasoning) if output.reasoning else ""
+    rules = {"start": f"{reasoning} answer", "SPACE": r"/[ \n]{1,2}/", **builder.rules}
+    return "\n".join(f"{name}: {body}" for name, body in rules.items())
+
+
+class _Builder:
+    """Collects Lark rules. A marker that is a special token is matched by its id, and any other as text."""
+
+    def __init__(self, special: Mapping[str, int]) -> None:
+        self._special = special
+        self.rules: dict[str, str] = {}
+
+    def literal(self, text: str) -> str:
+        parts = re.split(f"({'|'.join(map(re.escape, self._special))})", text) if self._special else [text]
+        return " ".join(
+            f"<[{self._special[part]}]>" if part in self._special else json.dumps(part) for part in parts if part
+        )
+
+    def _until(self, name: str, text: str, marker: str) -> str:
+        """Adds the rule ``name``: a match of the regular expression ``text``, up to and including the first ``marker``."""
+        if marker in self._special:
+            # The parser would also take the marker's characters for the marker.
+            self.rules[name.upper()] = f"({text}) & ~({_ANY} {json.dumps(marker)} {_ANY})"
+            self.rules[name] = f"{name.upper()}? {self.literal(marker)}"
+        else:
+            self.rules[f"{name}[lazy]"] = f"({text}) {json.dumps(marker)}"
+        return name
+
+    def reasoning(self, begin: str, end: str) -> str:
+        if not begin:
+            return self._until("reasoning", _ANY, end)
+        if begin in self._special:
+            return f"({self.literal(begin)} {self._until('reasoning', _ANY, end)})?"
+        return self._until("reasoning", f"SPACE? {json.dumps(begin)} {_ANY}", end) + "?"
+
+    def text_or_calls(self, begin: str, reasoning_begin: str) -> list[str]:
+        """The alternatives of an answer that is free text until the model begins a call."""
+        excluded = [f"{_ANY} {json.dumps(begin)} {_ANY}" if begin in self._special else ""]
+        excluded += [rf"/\s*/ {json.dumps(text)} {_ANY}" for text in (reasoning_begin, "" if begin else "{") if text]
+        self.rules["TEXT"] = " & ".join([_ANY, *(f"~({text})" for text in excluded if text)])
+        return ["TEXT?", f"{self._until('before_calls', 'TEXT', begin) if begin else 'SPACE?'} calls"]
+
+    def add_calls(self, output: OutputFormat, calls: CallFormat) -> None:
+        """Adds the rule ``calls``: all that follows the format's ``begin``."""
+        alternatives = []
+        for number, (name, schema) in enumerate(output.tools.items()):
+            self.rules[f"tool_{number}"] = json_rule(
+                _call_schema(name, schema, calls) if calls.arguments_key else schema
+            )
+            alternatives.append(f"{'' if calls.arguments_key else self.literal(name + ARGUMENTS)} tool_{number}")
+        self.rules["call"] = " | ".join(alternatives)
+        more = f"({self.literal(calls.separator)} call)*" if calls.separator and output.parallel_calls else ""
+        space = "SPACE?" if calls.begin else ""
+        self.rules["calls"] = f"{space} {self.literal(calls.opening)} call {more} {self.literal(calls.closing)}"
+
+
+def _call_schema(name: str, arguments: Schema, calls: CallFormat) -> Schema:
+    # With an $id, references such as #/$defs/a stay relative to the arguments' schema.
+    properties = {"name": {"const": name}, calls.arguments_key: {"$id": "urn:arguments"} | arguments}
+    return {"type": "object", "properties": properties, "required": list(properties), "additionalProperties": False}

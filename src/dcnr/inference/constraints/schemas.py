@@ -1,0 +1,105 @@
+"""Prepares a JSON schema for llguidance, and refuses what llguidance would accept without enforcing it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from dcnr.config import Limits
+from dcnr.errors import UsageError
+
+Schema = dict[str, Any]
+Path = tuple[str | int, ...]
+"""The keys and indexes that lead from a schema to one of its subschemas."""
+
+_NESTED = frozenset(
+    {"items", "prefixItems", "additionalItems", "additionalProperties", "propertyNames", "anyOf", "allOf", "oneOf"}
+)
+"""Keywords whose value is a subschema or a list of subschemas."""
+_DEFINITIONS = ("$defs", "definitions")
+_NAMED = frozenset({"properties", "patternProperties", *_DEFINITIONS})
+"""Keywords whose value maps names to subschemas."""
+_DROPPED = frozenset({"title", "description", "examples", "default", "$comment", "x-guidance"})
+"""Annotations, which would only enlarge the grammar, and llguidance's options, with which a schema could turn its own keywords off."""
+_EXACT_INTEGER_MOST = 2**53
+"""Largest integer up to which llguidance, which reads numbers as float64, keeps all digits."""
+_WHITESPACE = r"[ ]|\n[ \t]{0,20}"
+"""The whitespace between two JSON tokens. It is bounded, because small models would otherwise fill a completion with it."""
+
+
+def transform(schema: Any, change: Callable[[Schema, Path], Schema], path: Path = ()) -> Any:
+    """Returns a copy of a schema with ``change`` applied to each subschema: parents first, and definitions after their uses."""
+    if not isinstance(schema, dict):
+        return schema
+    result = dict(change(schema, path))
+    for key, value in sorted(result.items(), key=lambda item: item[0] in _DEFINITIONS):
+        if key in _NAMED and isinstance(value, dict):
+            result[key] = {name: transform(inner, change, (*path, key, name)) for name, inner in value.items()}
+        elif key in _NESTED and isinstance(value, list):
+            result[key] = [transform(inner, change, (*path, key, index)) for index, inner in enumerate(value)]
+        elif key in _NESTED:
+            result[key] = transform(value, change, (*path, key))
+    return result
+
+
+def refusal(field: str, path: Path, reason: str) -> UsageError:
+    """The error for the subschema at ``path`` of the schema in the request's ``field``."""
+    place = field + "".join(f"[{key}]" if isinstance(key, int) else f".{key[:80]}" for key in path)
+    return UsageError(f"{place}: {reason}", argument=place)
+
+
+def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
+    """Returns the schema without annotations. Raises :class:`UsageError` with the place, below ``field``, of what is beyond a limit."""
+    depths: dict[Path, int] = {}
+
+    def change(inner: Schema, path: Path) -> Schema:
+        depths[path] = 1 + depths.get(path[:-1], depths.get(path[:-2], 0))
+        if depths[path] > limits.schema_depth:
+            raise refusal(field, path, f"the schema is nested more than {limits.schema_depth} levels deep")
+        if len(depths) > limits.schema_subschemas:
+            raise refusal(field, path, f"the schema has more than {limits.schema_subschemas:,} subschemas")
+        if reason := _unenforced(inner):
+            raise refusal(field, path, reason)
+        kept = {key: value for key, value in inner.items() if key not in _DROPPED}
+        if kept.get("propertyNames") == {"type": "string"}:  # Zod writes this for records; it holds for every object.
+            del kept["propertyNames"]
+        return kept
+
+    result: Schema = transform(schema, change)
+    try:
+        size_bytes = len(json.dumps(result, allow_nan=False))
+    except ValueError as error:
+        raise refusal(field, (), "the schema has a number that is not finite") from error
+    if size_bytes > limits.grammar_bytes:
+        reason = (
+            f"the schema has {size_bytes:,} bytes without its descriptions, expected at most {limits.grammar_bytes:,}"
+        )
+        raise refusal(field, (), reason)
+    return result
+
+
+def _unenforced(schema: Schema) -> str:
+    """Why llguidance would let through a value that violates this subschema's own keywords; '' = it would not."""
+    required, least = schema.get("required"), schema.get("minProperties")
+    if isinstance(least, int | float) and least > 1 + (
+        len(set(map(str, required))) if isinstance(required, list) else 0
+    ):
+        return (
+            "minProperties is only supported up to one more than the required properties, because other keys may repeat"
+        )
+    if _has_inexact_integer([schema.get("const"), schema.get("enum")]):
+        return "const and enum do not support integers beyond 2**53"
+    return ""
+
+
+def _has_inexact_integer(value: Any) -> bool:
+    if isinstance(value, dict | list):
+        return any(map(_has_inexact_integer, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, int) and abs(value) > _EXACT_INTEGER_MOST
+
+
+def json_rule(schema: Schema) -> str:
+    """The right side of a Lark rule that matches the JSON values of a :func:`prepared` schema."""
+    options = {"x-guidance": {"whitespace_pattern": _WHITESPACE}}
+    return "%json " + json.dumps(schema | options, separators=(",", ":"))
