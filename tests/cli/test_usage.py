@@ -63,6 +63,7 @@ def test_help_is_short() -> None:
         ["model", "import-hf", "x"],
         ["model", "export", "x", "x.safetensors"],
         ["model", "export-hf", "x", "x"],
+        ["model", "export-gguf", "x", "x.gguf"],
         ["model", "promote", "x", "--name", "y"],
         ["model", "rollback", "x"],
         ["model", "delete", "x"],

@@ -1,7 +1,8 @@
-"""``dcnr model export`` and ``export-hf``: the weights of any model, release or session as files of other programs."""
+"""``dcnr model export``, ``export-hf`` and ``export-gguf``: the weights of any model, release or session as files of other programs."""
 
 from __future__ import annotations
 
+import importlib.util
 import secrets
 import shutil
 from collections import Counter
@@ -9,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -61,12 +62,7 @@ def export(
     Its tensors have the names NODE.PARAMETER of the model file, as in head.weight, and the type in which they are stored. The metadata have
     the model's name and the step. A LoRA adapter is merged into its base, in float32.
     """
-    if file.suffix != ".safetensors":
-        raise UsageError(f"expected a name that ends with .safetensors, found {file}")
-    if file.is_dir() or (file.exists() and not force):
-        raise UsageError(f"{file} exists" + ("" if file.is_dir() else ": --force replaces it"))
-    if not file.parent.is_dir():
-        raise UsageError(f"folder not found: {file.parent}")
+    _check_target(file, ".safetensors", force)
     with open_client(network) as net, progress_bar() as progress, _naming(file):
         weights = net.weights(name)
         dtype = write_weights(file, weights, progress)
@@ -155,6 +151,55 @@ def export_hf(
         f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}"
         + f"; a peft adapter for {base} (--merge writes a complete model)" * bool(base),
     )
+
+
+@command
+def export_gguf(
+    name: NameArgument,
+    file: Annotated[Path, typer.Argument(metavar="FILE.gguf", help="The new file.")],
+    dtype: Annotated[
+        Literal["f16", "q8_0"],
+        typer.Option("--dtype", case_sensitive=False, help="The type of the matrices. q8_0 has about half the size."),
+    ] = "f16",
+    force: ForceOption = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Write a model for llama.cpp and Ollama.
+
+    The file includes the tokenizer, chat template, stop tokens and sampling defaults. A LoRA adapter is merged into its base.
+    FILE.Modelfile, beside it, is for `ollama create`. What llama.cpp cannot represent is refused.
+    """
+    from dcnr.roles.pretrained import save_gguf
+
+    _check_target(file, ".gguf", force)
+    _check_target(modelfile := file.with_suffix(".Modelfile"), ".Modelfile", force)
+    if not file.name.isprintable():
+        raise UsageError(f"expected a name of printable characters, which a Modelfile needs, found {file.name!r}")
+    if importlib.util.find_spec("gguf") is None:
+        raise UsageError("export-gguf needs the package gguf: pip install 'dcnr[gguf]'")
+    with open_client(network) as net, progress_bar() as progress, _naming(file):
+        weights = net.weights(name)
+        remarks = save_gguf(weights, file, modelfile, dtype, progress)
+    for remark in remarks:
+        warn(remark)
+    written, beside = file.stat().st_size, str(modelfile) if modelfile.exists() else None
+    print_result(
+        json,
+        {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": written}
+        | {"modelfile": beside, "warnings": remarks},
+        f"{file}: {_named(weights)}, {size(written)} in {dtype}" + f"; for Ollama: {beside}" * bool(beside),
+    )
+
+
+def _check_target(file: Path, suffix: str, force: bool) -> None:
+    """Raises :class:`UsageError` unless an export may write this file."""
+    if file.suffix != suffix:
+        raise UsageError(f"expected a name that ends with {suffix}, found {file}")
+    if file.is_dir() or (file.exists() and not force):
+        raise UsageError(f"{file} exists" + ("" if file.is_dir() else ": --force replaces it"))
+    if not file.parent.is_dir():
+        raise UsageError(f"folder not found: {file.parent}")
 
 
 def _named(weights: Weights) -> str:

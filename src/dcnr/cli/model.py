@@ -299,6 +299,7 @@ def _print_keys(keys: Iterable[Key]) -> None:
 
 app.command("import-hf")(hub.import_hf)
 app.command("export-hf")(export.export_hf)
+app.command("export-gguf")(export.export_gguf)
 app.command("export")(export.export)
 app.command("promote")(release.promote)
 app.command("rollback")(release.rollback)

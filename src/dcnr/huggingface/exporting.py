@@ -61,7 +61,7 @@ def write_pretrained(
             parameters = weights(chosen.nodes[vnode])
             for tensor in parts:
                 name = tensor.name if tensor.name.startswith(HEAD) else f"{family.prefix}.{tensor.name}"
-                writer.add(name, _file_tensor(tensor, parameters))
+                writer.add(name, file_tensor(tensor, parameters))
         writer.finish()
     except BaseException:
         writer.discard()
@@ -119,7 +119,8 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
     path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
 
 
-def _file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
+def file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
+    """Assembles one tensor of an exported file from the parameters of its VNode."""
     pieces = []
     for parameter, first, rows in tensor.parts:
         # The family has a bias that the model lacks.

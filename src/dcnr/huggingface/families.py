@@ -226,7 +226,7 @@ class Family:
             usual = math.isclose(first.scale, 1.0 / math.sqrt(decoder.head_dim))
             by_layer = not math.isclose(first.scale, last.scale)
             return {"scale_attn_weights": usual, "scale_attn_by_inverse_layer_idx": by_layer}
-        everywhere, within = _kinds(decoder.layers)
+        everywhere, within = layer_kinds(decoder.layers)
         assert everywhere.rope is not None
         scaling = write_rope(everywhere.rope, everywhere.scale, decoder.head_dim)
         values: dict[str, Any] = {"rope_theta": everywhere.rope.theta, "rope_scaling": scaling}
@@ -244,7 +244,7 @@ class Family:
         return values
 
 
-def _kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
+def layer_kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
     """Returns the settings of a full-attention block and of a sliding-window one, if any. Without windows, a smaller RoPE base marks it."""
     different = list(dict.fromkeys(layers))
     different.sort(key=lambda layer: (layer.window is not None, -layer.rope.theta if layer.rope else 0.0))

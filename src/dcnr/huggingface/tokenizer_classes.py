@@ -22,10 +22,10 @@ FORCED: Mapping[str, str] = {"qwen2": QWEN2, "mistral": "", "ministral": ""}
 """Tokenizer class that ``AutoTokenizer`` uses for these model types whatever ``tokenizer_class`` says; '' = plain ``tokenizer.json``."""
 _USUAL = {"gpt2": GPT2, "starcoder2": GPT2, "qwen3": QWEN2, "gemma": GEMMA, "gemma3_text": GEMMA}
 """Default tokenizer class by model type, for folders without ``tokenizer_class``."""
-_QWEN2_WORDS = (
+QWEN2_WORDS = (
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 )
-_SPACE = "\u2581"
+SPACE = "\u2581"
 
 
 def class_of(config: Mapping[str, Any], settings: Mapping[str, Any]) -> str:
@@ -72,20 +72,20 @@ def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[A
     if name == GPT2:
         return [], [byte_level], [byte_level]
     if name == QWEN2:
-        words = {"type": "Split", "pattern": {"Regex": _QWEN2_WORDS}, "behavior": "Isolated", "invert": False}
+        words = {"type": "Split", "pattern": {"Regex": QWEN2_WORDS}, "behavior": "Isolated", "invert": False}
         return [{"type": "NFC"}], [words, byte_level], [byte_level]
     decoder = [
-        {"type": "Replace", "pattern": {"String": _SPACE}, "content": " "},
+        {"type": "Replace", "pattern": {"String": SPACE}, "content": " "},
         {"type": "ByteFallback"},
         {"type": "Fuse"},
     ]
     if name == GEMMA:
         words = {"type": "Split", "pattern": {"String": " "}, "behavior": "MergedWithPrevious", "invert": False}
-        return [{"type": "Replace", "pattern": {"String": " "}, "content": _SPACE}], [words], decoder
+        return [{"type": "Replace", "pattern": {"String": " "}, "content": SPACE}], [words], decoder
     scheme = "never" if not prefixed else "always" if settings.get("legacy") else "first"
     strip = [{"type": "Strip", "content": " ", "start": 1, "stop": 0}] if prefixed else []
     return (
         [],
-        [{"type": "Metaspace", "replacement": _SPACE, "prepend_scheme": scheme, "split": False}],
+        [{"type": "Metaspace", "replacement": SPACE, "prepend_scheme": scheme, "split": False}],
         [*decoder, *strip],
     )

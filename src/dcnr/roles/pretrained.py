@@ -1,7 +1,11 @@
-"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: import and export of models in the formats of ``transformers`` and ``peft``."""
+"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: import and export of models in the formats of ``transformers`` and ``peft``; the
+export as GGUF."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -74,6 +78,45 @@ def save_pretrained(
     if weights.lora is not None and not merge:
         write_adapter(Path(folder), weights.definition, weights.read_adapter, **details)
         return "float32"
+    with _reading(weights, on_progress) as read:
+        return write_pretrained(Path(folder), weights.definition, read, **details)
+
+
+def save_gguf(
+    weights: Weights, file: Path, modelfile: Path, dtype: str, on_progress: Progress | None = None
+) -> list[str]:
+    """Write a model, with its adapter merged, as a GGUF file in ``f16`` or ``q8_0``, and a Modelfile in the same folder. Returns warnings.
+
+    Raises :class:`~dcnr.errors.InvalidNetwork` or :class:`~dcnr.errors.InvalidData` with what llama.cpp cannot represent, and ``OSError``.
+    Existing files are then unchanged.
+    """
+    from dcnr.huggingface.gguf_file import GgufModel
+    from dcnr.huggingface.gguf_text import GgufText
+    from dcnr.runtime.durable import replacing
+
+    model = GgufModel(analyse(weights.definition), dtype)
+    text = GgufText(
+        weights.tokenizer, weights.chat_template, weights.generation, model.spec.vocab, model.spec.positions
+    )
+    # llama.cpp changes the tokenizer of every model whose name contains "phi3".
+    about = {"general.name": re.sub("(?i)(?<=phi)-?(?=3)", " ", weights.name), "general.license": weights.licence}
+    remarks, directives = [*model.remarks, *text.remarks], text.modelfile(file.name)
+    with ExitStack() as files, _reading(weights, on_progress) as read:
+        if directives is not None:
+            beside = files.enter_context(replacing(modelfile, durable=True))
+            beside.write(directives.encode())
+            beside.flush()
+        stream = files.enter_context(replacing(file, durable=True))
+        model.write(stream, read, {key: value for key, value in about.items() if value} | text.metadata)
+    if directives is None:
+        modelfile.unlink(missing_ok=True)
+        remarks.append("no Modelfile is written: Ollama cannot represent a chat template whose turns differ in form")
+    return remarks
+
+
+@contextmanager
+def _reading(weights: Weights, on_progress: Progress | None) -> Iterator[Callable[[VNodeId], dict[str, np.ndarray]]]:
+    """Yields a function that reads the parameters of a VNode for an export, and reports the progress."""
     sizes = {vnode: info.parameter_bytes for vnode, info in analyse(weights.definition).vnodes.items()}
     done, total = 0, sum(sizes.values())
 
@@ -84,7 +127,6 @@ def save_pretrained(
         done += sizes[vnode]
         return {name.removeprefix(f"{vnode}."): array for name, array in weights.read_stored(vnode).items()}
 
-    dtype = write_pretrained(Path(folder), weights.definition, read, **details)
+    yield read
     if on_progress is not None:
         on_progress("writing", done, total)
-    return dtype

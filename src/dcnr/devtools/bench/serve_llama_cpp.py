@@ -9,10 +9,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import numpy as np
-
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
+from dcnr.model.analysis import analyse
 
 PACKAGES: Final = ("xllamacpp", "gguf")
 _FORCED: Final = 1000
@@ -30,7 +29,7 @@ class LlamaCppEngine:
         options.offline = True
         with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
             options.model.path = str(Path(folder) / "model.gguf")
-            write_gguf(Path(options.model.path), model)
+            _write_model(Path(options.model.path), model)
             self._server = library.Server(options)
 
     def _ask(self, text: list[int], on_token: Callable[[Any], None] | None, **more: Any) -> Any:
@@ -71,61 +70,16 @@ class LlamaCppEngine:
         )
 
 
-def write_gguf(path: Path, model: BenchModel) -> None:
-    """Writes a GPT-2 or a Llama whose head is tied to the embedding as a GGUF file, with matrices in Q8_0."""
-    library, spec, weights = importlib.import_module("gguf"), model.spec, model.weights
-    rope = spec.layers[0].rope
-    file = library.GGUFWriter(path, "llama" if rope else "gpt2")
-    file.add_context_length(spec.positions)
-    file.add_embedding_length(spec.dim)
-    file.add_block_count(len(spec.layers))
-    file.add_feed_forward_length(spec.hidden)
-    file.add_head_count(spec.heads)
-    file.add_head_count_kv(spec.kv_heads)
-    file.add_layer_norm_eps(spec.eps)
-    file.add_layer_norm_rms_eps(spec.eps)
-    file.add_rope_dimension_count(spec.head_dim)
-    # A tokenizer must be there, though all texts are given as tokens. The end token is one that no text has.
-    file.add_tokenizer_model("gpt2")
-    file.add_tokenizer_pre("gpt-2")
-    file.add_token_list([f"t{token}" for token in range(spec.vocab)])
-    file.add_token_types([1] * spec.vocab)
-    file.add_token_merges(["t 1"])
-    file.add_eos_token_id(spec.vocab - 1)
+def _write_model(path: Path, model: BenchModel) -> None:
+    from dcnr.huggingface.gguf_file import GgufModel
 
-    def add(name: str, *nodes: str, rows: Callable[[Any], Any] = lambda array: array) -> None:
-        for kind in ("weight", "bias"):
-            if f"{nodes[0]}.{kind}" in weights:
-                array = rows(np.concatenate([weights[f"{node}.{kind}"] for node in nodes], dtype=np.float32))
-                dtype = library.GGMLQuantizationType["F32" if array.ndim == 1 or name == "position_embd" else "Q8_0"]
-                file.add_tensor(f"{name}.{kind}", library.quants.quantize(array, dtype), raw_dtype=dtype)
+    def parameters(vnode: str) -> dict[str, Any]:
+        prefix = f"{vnode}."
+        return {name.removeprefix(prefix): array for name, array in model.weights.items() if name.startswith(prefix)}
 
-    def interleaved(array: Any) -> Any:
-        """llama.cpp rotates neighboring features, not the halves of a head."""
-        return array.reshape(-1, 2, spec.head_dim // 2, spec.dim).swapaxes(1, 2).reshape(array.shape)
-
-    add("token_embd", "embedder")
-    add("position_embd", "embedder.position")
-    add("output_norm", "final_norm")
-    for layer in range(len(spec.layers)):
-        theirs, ours = f"blk.{layer}", f"block_{layer}"
-        q, k, v, o = (f"{ours}_attention.{part}" for part in "qkvo")
-        add(f"{theirs}.attn_norm", f"{ours}_attention_norm")
-        add(f"{theirs}.attn_output", o)
-        add(f"{theirs}.ffn_norm", f"{ours}_feed_forward_norm")
-        add(f"{theirs}.ffn_down", f"{ours}_down")
-        if rope:
-            add(f"{theirs}.attn_q", q, rows=interleaved)
-            add(f"{theirs}.attn_k", k, rows=interleaved)
-            add(f"{theirs}.attn_v", v)
-            add(f"{theirs}.ffn_up", f"{ours}_up_gate", rows=lambda array: array[: spec.hidden])
-            add(f"{theirs}.ffn_gate", f"{ours}_up_gate", rows=lambda array: array[spec.hidden :])
-        else:
-            add(f"{theirs}.attn_qkv", q, k, v)
-            add(f"{theirs}.ffn_up", f"{ours}_up")
-    if rope:
-        file.add_rope_freq_base(rope.theta)
-    file.write_header_to_file()
-    file.write_kv_data_to_file()
-    file.write_tensors_to_file()
-    file.close()
+    # Not the model's tokenizer: tokens are counted in the stream, so each must be a whole text. The end token is one that no text has.
+    vocab = model.spec.vocab
+    words = {"tokens": [f"t{token}" for token in range(vocab)], "merges": ["t 1"], "eos_token_id": vocab - 1}
+    metadata = {f"tokenizer.ggml.{key}": value for key, value in {"model": "gpt2", "pre": "gpt-2", **words}.items()}
+    with path.open("wb") as file:
+        GgufModel(analyse(model.pretrained.definition), "q8_0").write(file, parameters, metadata)

@@ -1,0 +1,237 @@
+"""Writes a decoder as a GGUF file for llama.cpp: its hyperparameters and tensors. :mod:`.gguf_text` has the metadata about text."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass, replace
+from itertools import groupby
+from typing import Any, BinaryIO
+
+import gguf
+import numpy as np
+
+from dcnr.errors import InvalidData, InvalidNetwork
+from dcnr.huggingface.decoder import DecoderSpec, Rope, usual_scale
+from dcnr.huggingface.exporting import file_tensor, match_family
+from dcnr.huggingface.families import HEAD, TensorMap, layer_kinds, tensors
+from dcnr.huggingface.weight_files import Array
+from dcnr.ids import VNodeId
+from dcnr.inference import rope as rotary
+from dcnr.model.network import Network
+from dcnr.runtime.tensors import widened
+
+Metadata = dict[str, Any]
+"""Key-value pairs of a GGUF header."""
+
+_ARCHITECTURES = {"mistral": "llama", "ministral": "llama", "gemma3_text": "gemma3"}
+"""llama.cpp's architecture of the families for which it has another name."""
+_NAMES = {
+    "embedder": "token_embd",
+    "positions": "position_embd",
+    "block": "blk",
+    "attention_norm": "attn_norm",
+    **{part: f"attn_{part}" for part in ("q", "k", "v", "q_norm", "k_norm")},
+    "o": "attn_output",
+    "attention_end_norm": "post_attention_norm",
+    "feed_forward_norm": "ffn_norm",
+    **{part: f"ffn_{part}" for part in ("gate", "up", "down")},
+    "feed_forward_end_norm": "post_ffw_norm",
+    "final_norm": "output_norm",
+}
+_Type = gguf.GGMLQuantizationType
+_LARGEST = {_Type.F32: float(np.finfo(np.float32).max), _Type.F16: 65_504.0, _Type.Q8_0: 127 * 65_504.0}
+"""Largest magnitude by tensor type. A block of Q8_0 has int8 values and a float16 scale."""
+_CHUNK_VALUES = 1 << 22
+"""Number of values that are converted at once, so that a large embedding is not copied several times."""
+_GEMMA3_27B_BLOCKS = 62
+"""llama.cpp recognizes Gemma 3 27B by its number of blocks, and scales its attention scores differently."""
+_GEMMA3_PERIOD = 6
+
+
+def refusal(found: str, expected: str) -> InvalidNetwork:
+    """Builds the error for a feature that a GGUF file cannot have."""
+    return InvalidNetwork([f"llama.cpp cannot represent this model: found {found}, expected {expected}"])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Tensor:
+    name: str
+    source: TensorMap
+    shape: tuple[int, ...]
+    type: gguf.GGMLQuantizationType
+
+
+class GgufModel:
+    """A model as llama.cpp computes it. ``dtype``: ``f16`` or ``q8_0``. Raises :class:`InvalidNetwork` if llama.cpp cannot compute it."""
+
+    def __init__(self, network: Network, dtype: str) -> None:
+        match = match_family(network, b"")
+        self.architecture = _ARCHITECTURES.get(match.family.model_type, match.family.model_type)
+        self.remarks: list[str] = []
+        """Differences from DCNR that the user should know."""
+        self.spec = self._checked(match.written)
+        self._dtype, self._nodes = dtype.upper(), match.nodes
+        self._hyperparameters = _hyperparameters(self.architecture, self.spec)
+        names = _NAMES | dict.fromkeys("qkv" if self.architecture == "gpt2" else "", "attn_qkv")
+        layout = replace(match.family, tensors=names, transposed=False, gain_from_one=False)
+        self._tensors = [self._planned(network, source) for source in tensors(layout, self.spec)]
+        if kept := sum(tensor.type == _Type.F16 != _Type[self._dtype] for tensor in self._tensors):
+            self.remarks.append(f"{kept} matrices are in F16, because Q8_0 needs a row length that is a multiple of 32")
+
+    def _checked(self, spec: DecoderSpec) -> DecoderSpec:
+        name = self.architecture
+        activation = "silu" if name in ("llama", "qwen2", "qwen3") else "gelu_tanh"
+        if (spec.activation, activation) == ("gelu", "gelu_tanh"):
+            self.remarks.append("llama.cpp computes GELU with the tanh approximation, which differs by up to 0.0005")
+        elif spec.activation != activation:
+            raise refusal(f"the activation {spec.activation}", f"{activation} in the architecture {name}")
+        if spec.out_bias and name in ("qwen3", "gemma", "gemma3"):
+            raise refusal("attention_bias", f"none in the architecture {name}")
+        if not spec.tied and name == "gemma":
+            raise refusal("a head with its own weights", "tie_word_embeddings in the architecture gemma")
+        if spec.heads * spec.head_dim != spec.dim and name in ("qwen2", "starcoder2"):
+            raise refusal(f"head_dim {spec.head_dim}", f"hidden_size / num_attention_heads in the architecture {name}")
+        if name == "gemma3" or (shorter := spec.within(1)).positions == spec.positions:
+            return spec
+        self.remarks.append(
+            f"the context length is {shorter.positions:,} instead of {spec.positions:,}, because llama.cpp has no sliding window "
+            f"in the architecture {name}"
+        )
+        return shorter
+
+    def _planned(self, network: Network, source: TensorMap) -> _Tensor:
+        shapes = {one.name: one.shape for one in network.vnodes[self._nodes[source.vnode]].parameters}
+        shape = (sum(rows for _, _, rows in source.parts), *shapes.get(source.parts[0][0], ())[1:])
+        # llama.cpp needs norms, biases and position embeddings in float32.
+        matrix = len(shape) == 2 and not source.name.startswith(_NAMES["positions"])
+        kind = _Type.F32 if not matrix else _Type.F16 if shape[1] % 32 else _Type[self._dtype]
+        return _Tensor(name=source.name.replace(HEAD, "output"), source=source, shape=shape, type=kind)
+
+    def write(self, file: BinaryIO, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata) -> None:
+        """Write the model into an empty file that has a name. ``weights`` is called once for each VNode with parameters.
+
+        Raises :class:`InvalidData` for a weight that is not finite or too large for its type, and ``OSError``.
+        """
+        constants = self._rope_factors()
+        header = {
+            "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._dtype}"]),
+            "general.quantization_version": gguf.GGML_QUANT_VERSION,
+            **{f"{self.architecture}.{key}": value for key, value in self._hyperparameters.items()},
+            **metadata,
+        }
+        # The library only writes the header: its errors for tensors do not say that the disk is full.
+        with closing(gguf.GGUFWriter(file.name, self.architecture)) as writer:
+            for key, value in header.items():
+                kind = gguf.GGUFValueType.UINT32 if type(value) is int else gguf.GGUFValueType.get_type(value)
+                writer.add_key_value(key, value, kind)
+            for name, array in constants.items():
+                writer.add_tensor_info(name, array.shape, array.dtype, array.nbytes)
+            for tensor in self._tensors:
+                size = math.prod(gguf.quant_shape_to_byte_shape(tensor.shape, tensor.type))
+                writer.add_tensor_info(tensor.name, tensor.shape, np.dtype(np.float32), size, tensor.type)
+            writer.write_header_to_file()
+            writer.write_kv_data_to_file()
+            writer.write_ti_data_to_file()
+        file.seek(0, os.SEEK_END)
+        _align(file)
+        for array in constants.values():
+            file.write(array.tobytes())
+            _align(file)
+        for vnode, group in groupby(self._tensors, lambda tensor: tensor.source.vnode):
+            parameters = weights(self._nodes[vnode])
+            for tensor in group:
+                file.writelines(_encoded(tensor, self._adapted(tensor, file_tensor(tensor.source, parameters))))
+                _align(file)
+
+    def _rope_factors(self) -> dict[str, Array]:
+        """Returns the tensor of divisors by which llama.cpp applies the RoPE scaling ``llama3``, if the model has it."""
+        rope, size = self.spec.layers[0].rope, self.spec.head_dim
+        if rope is None or rope.kind != "llama3":
+            return {}
+        scaled = rotary.Rope(size, rope.theta, rope.factor, rope.kind, rope.original_len).frequencies()
+        return {"rope_freqs.weight": (rotary.Rope(size, rope.theta).frequencies() / scaled).astype(np.float32)}
+
+    def _adapted(self, tensor: _Tensor, array: Array) -> Array:
+        """Returns a tensor with which llama.cpp's attention gives the same result as DCNR's."""
+        spec = self.spec
+        if not tensor.name.startswith("blk."):
+            return array
+        _, block, part, _ = tensor.name.split(".")
+        if self.architecture == "llama" and part in ("attn_q", "attn_k"):
+            # This architecture rotates neighboring features, not the halves of a head.
+            array = array.reshape(-1, 2, spec.head_dim // 2, *array.shape[1:]).swapaxes(1, 2).reshape(array.shape)
+        layer = spec.layers[int(block)]
+        large = self.architecture == "gemma3" and len(spec.layers) == _GEMMA3_27B_BLOCKS
+        factor = layer.scale / usual_scale(spec.dim // spec.heads if large else spec.head_dim, layer.rope)
+        if part in (("attn_q_norm",) if spec.qk_norm else ("attn_q", "attn_qkv")) and not math.isclose(factor, 1):
+            # llama.cpp's scale of attention scores is fixed, so the queries get the difference.
+            array = widened(array).copy()
+            array[: spec.heads * spec.head_dim] *= factor
+        return array
+
+
+def _align(file: BinaryIO) -> None:
+    file.write(bytes(-file.tell() % gguf.GGUF_DEFAULT_ALIGNMENT))
+
+
+def _encoded(tensor: _Tensor, array: Array) -> Iterator[bytes]:
+    rows = max(1, _CHUNK_VALUES // math.prod(tensor.shape[1:]))
+    for first in range(0, len(array), rows):
+        chunk = widened(array[first : first + rows])
+        if not (largest := float(np.abs(chunk).max())) <= _LARGEST[tensor.type]:
+            raise InvalidData(
+                f"{tensor.name}: found the magnitude {largest:g}, expected one that {tensor.type.name} can hold"
+            )
+        # The reciprocal of a subnormal scale overflows. That scale is stored as 0.
+        with np.errstate(over="ignore", invalid="ignore"):
+            data = gguf.quantize(chunk, tensor.type).tobytes()
+        yield data
+
+
+def _hyperparameters(architecture: str, spec: DecoderSpec) -> Metadata:
+    """Returns the metadata whose keys begin with the name of the architecture, without it."""
+    values: Metadata = {
+        "vocab_size": spec.vocab,
+        "context_length": spec.positions,
+        "embedding_length": spec.dim,
+        "block_count": len(spec.layers),
+        "feed_forward_length": spec.hidden,
+        "attention.head_count": spec.heads,
+        "attention.head_count_kv": spec.kv_heads,
+        "attention.key_length": spec.head_dim,
+        "attention.value_length": spec.head_dim,
+        f"attention.layer_norm{'_rms' * (spec.norm == 'rmsnorm')}_epsilon": float(spec.eps),
+    }
+    if (rope := layer_kinds(spec.layers)[0].rope) is None:
+        return values
+    values |= {"rope.dimension_count": spec.head_dim, "rope.freq_base": float(rope.theta)}
+    if (rope.kind == "llama3" and architecture != "llama") or (rope.kind, architecture) == ("yarn", "gemma3"):
+        raise refusal(f"the RoPE scaling {rope.kind}", f"linear or none in the architecture {architecture}")
+    if rope.kind in ("linear", "yarn"):
+        values |= {"rope.scaling.type": rope.kind, "rope.scaling.factor": float(rope.factor)}
+    if rope.kind == "yarn":
+        values["rope.scaling.original_context_length"] = rope.original_len
+    return values | (_sliding_windows(spec) if architecture == "gemma3" else {})
+
+
+def _sliding_windows(spec: DecoderSpec) -> Metadata:
+    """Returns the metadata of Gemma 3's local attention. llama.cpp gives every n-th block full attention."""
+    full, local = layer_kinds(spec.layers)
+    sliding = [layer == local for layer in spec.layers]
+    periods = (_GEMMA3_PERIOD, *range(1, len(sliding) + 2))
+    period = next((n for n in periods if sliding == [(block + 1) % n > 0 for block in range(len(sliding))]), None)
+    if period is None:
+        raise refusal("irregular layer_types", "full attention in every n-th block")
+    rope = (local or full).rope
+    assert rope is not None
+    if local is not None and rope != Rope(theta=rope.theta):
+        raise refusal("RoPE scaling in blocks with a sliding window", "it only in those with full attention")
+    return {
+        "attention.sliding_window": (local or full).window or spec.positions,
+        **({} if period == _GEMMA3_PERIOD else {"attention.sliding_window_pattern": period}),
+        # The names in llama.cpp and in Ollama.
+        **dict.fromkeys(("rope.freq_base_swa", "rope.local.freq_base"), float(rope.theta)),
+    }

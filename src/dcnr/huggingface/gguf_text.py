@@ -1,0 +1,228 @@
+"""A model's tokenizer, chat template, end tokens and sampling defaults as GGUF metadata, with which llama.cpp makes DCNR's prompts.
+
+llama.cpp does not run a ``tokenizer.json``. It has a fixed list of tokenizers, and a file names the one whose steps are the same.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import tokenizers
+from gguf import TokenType
+
+from dcnr.errors import UsageError
+from dcnr.huggingface.gguf_file import Metadata, refusal
+from dcnr.huggingface.modelfile import modelfile, render_probes
+from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS, SPACE
+from dcnr.huggingface.tokenizer_files import exported, token_ids
+from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS
+from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.inference.special_tokens import steps
+
+_LLAMA3_WORDS = QWEN2_WORDS.replace(r"|\p{N}|", r"|\p{N}{1,3}|")
+_UPPER, _LOWER = r"[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]", r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
+_TEKKEN_WORDS = (
+    rf"[^\r\n\p{{L}}\p{{N}}]?{_UPPER}*{_LOWER}+|[^\r\n\p{{L}}\p{{N}}]?{_UPPER}+{_LOWER}*"
+    r"|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+)
+_BYTE_LEVEL: Mapping[tuple[str, ...], str] = {
+    ("ByteLevel use_regex",): "gpt-2",
+    ("Digits individual_digits", "ByteLevel use_regex"): "smollm",
+    (f"Split {QWEN2_WORDS} Isolated", "ByteLevel"): "qwen2",
+    (f"Split {_LLAMA3_WORDS} Isolated", "ByteLevel"): "dbrx",
+    (f"Split {_LLAMA3_WORDS} Isolated", "ByteLevel", "ignore_merges"): "llama-bpe",
+    (f"Split {_TEKKEN_WORDS} Isolated", "ByteLevel", "ignore_merges"): "tekken",
+}
+"""``tokenizer.ggml.pre`` by the steps of a byte-level BPE, as :func:`_steps` describes them."""
+_SENTENCEPIECE: Mapping[tuple[str, ...], str] = {
+    (f"Replace   {SPACE}", "byte_fallback"): "never",
+    (f"Replace   {SPACE}", "Split   MergedWithPrevious", "byte_fallback"): "never",
+    (f"Prepend {SPACE}", f"Replace   {SPACE}", "byte_fallback"): "prepend",
+    **{(f"Metaspace {SPACE} {scheme}", "byte_fallback"): scheme for scheme in ("never", "first", "always")},
+}
+"""Where a SentencePiece BPE inserts a space, by its steps. ``prepend``: at the beginning and after added tokens, as llama.cpp does;
+``always``: the same, unless there is one; ``first``: only at the beginning."""
+_OPTIONS = (
+    *("pattern", "behavior", "invert", "content", "prepend", "replacement", "prepend_scheme", "split"),
+    *("individual_digits", "add_prefix_space", "use_regex"),
+)
+_MODEL_OPTIONS = ("ignore_merges", "byte_fallback", "dropout", "continuing_subword_prefix", "end_of_word_suffix")
+_END_KEYS = ("eos", "eot", "eom")
+"""The three keys that llama.cpp has for end tokens."""
+_BYTES = frozenset(f"<0x{byte:02X}>" for byte in range(256))
+
+
+class GgufText:
+    """How a model reads and writes text. Raises :class:`~dcnr.errors.InvalidNetwork` if llama.cpp would make other prompts.
+
+    ``vocab`` and ``positions``: the model's vocabulary size and context length.
+    """
+
+    def __init__(
+        self, tokenizer: bytes, template: str, generation: Mapping[str, Any], vocab: int, positions: int
+    ) -> None:
+        if not tokenizer:
+            raise refusal("no tokenizer", "a model that reads text")
+        self.remarks: list[str] = []
+        """Differences from DCNR that the user should know."""
+        inner = tokenizers.Tokenizer.from_buffer(tokenizer)
+        prefix = _prefix(inner)
+        generation = {**generation, **({"bos_token_id": prefix[0]} if prefix else {})}
+        tokenizer, settings, ends = exported(inner.to_str().encode(), template, generation)
+        named = {key: value for key, value in settings.items() if key.endswith("_token") and isinstance(value, str)}
+        document, ids = json.loads(tokenizer), token_ids(tokenizer)
+        values, scheme = self._vocabulary(document, ids, vocab)
+        words = values["tokens"]
+        if not 1 <= len(ends) <= len(_END_KEYS) or not all(0 <= end < vocab for end in ends):
+            raise refusal(f"the end tokens {ends}", f"1 to {len(_END_KEYS)} tokens of the vocabulary")
+        ends.sort(key=lambda end: words[end] != named.get("eos_token"))
+        self._stops = [words[end] for end in ends if values["token_type"][end] == TokenType.CONTROL]
+        self._stops += [] if template else PLAIN_STOPS
+
+        probes = render_probes(template, named)
+        if isinstance(sample := probes[0], UsageError):
+            raise refusal(f"a chat template that refuses a question ({sample})", "one that renders it")
+        begin = prefix[0] if prefix else ids.get(named.get("bos_token", ""), ends[0])
+        # llama.cpp has one switch for chats and plain prompts, and drops the template's BOS if it is on. Chats decide.
+        add_bos = bool(prefix) and (not template or sample.startswith(words[begin]))
+        if prefix and not add_bos:
+            self.remarks.append(f"begin prompts outside of chats with {words[begin]}: the chat template has none")
+        space = self._space(scheme, template, probes, [token["content"] for token in document["added_tokens"]])
+        self._probes = [
+            probe if isinstance(probe, UsageError) else space + probe.removeprefix(words[begin] * add_bos)
+            for probe in probes
+        ]
+        values |= {
+            "add_bos_token": add_bos,
+            "add_eos_token": False,
+            "add_space_prefix": scheme in ("prepend", "always") or (scheme == "first" and not template),
+            "bos_token_id": begin,
+            **{f"{key}_token_id": ends[min(place, len(ends) - 1)] for place, key in enumerate(_END_KEYS)},
+            "eos_token_ids": ends,  # For Ollama.
+        }
+        given = {"bos_token": words[begin], "eos_token": words[ends[0]]}
+        sampling = own_sampling(generation)
+        # All of them, because the defaults of llama.cpp and Ollama are not neutral.
+        self._sampling = {
+            ("temp", "temperature"): sampling.temperature,
+            ("top_k", "top_k"): sampling.top_k,
+            ("top_p", "top_p"): sampling.top_p,
+            ("min_p", "min_p"): sampling.min_p,
+            ("penalty_repeat", "repeat_penalty"): sampling.repetition_penalty,
+            **({} if sampling.repetition_penalty == 1 else {("penalty_last_n", "repeat_last_n"): positions}),
+        }
+        self.metadata: Metadata = {
+            **{f"tokenizer.ggml.{key}": value for key, value in values.items()},
+            "tokenizer.chat_template": _with_variables(template or PLAIN, named, given, space),
+            **{f"general.sampling.{key}": value for (key, _), value in self._sampling.items()},
+        }
+
+    def modelfile(self, file_name: str) -> str | None:
+        """Returns the Modelfile for the GGUF file of this name, or ``None`` if Ollama cannot represent the chat template."""
+        parameters = {name: value for (_, name), value in self._sampling.items()}
+        return modelfile(file_name, self._probes, self._stops, parameters)
+
+    def _vocabulary(self, document: Mapping[str, Any], ids: Mapping[str, int], vocab: int) -> tuple[Metadata, str]:
+        """Returns the metadata of the tokens, and where the tokenizer inserts a space (:data:`_SENTENCEPIECE`)."""
+        model, found = document["model"], _steps(document)
+        if model["type"] != "BPE":
+            raise refusal(f"a {model['type']} tokenizer", "BPE")
+        if found[:1] == ("NFC",):
+            found = found[1:]
+            self.remarks.append(
+                "llama.cpp does not normalize text to NFC: separate combining accents give other tokens"
+            )
+        if found not in _BYTE_LEVEL and found not in _SENTENCEPIECE:
+            raise refusal(
+                f"a tokenizer with the steps [{', '.join(found)}]",
+                "those of GPT-2, StarCoder, Qwen 2, Llama 2, Llama 3, Tekken or Gemma",
+            )
+        if (size := max(ids.values()) + 1) > vocab:
+            raise refusal(f"a tokenizer with {size:,} tokens", f"at most the model's {vocab:,}")
+        words, types = [f"[PAD{number}]" for number in range(vocab)], [TokenType.UNUSED] * vocab
+        for word, number in ids.items():
+            words[number] = word
+            types[number] = TokenType.BYTE if found in _SENTENCEPIECE and word in _BYTES else TokenType.NORMAL
+        scheme = _SENTENCEPIECE.get(found, "never")
+        for token in document["added_tokens"]:
+            for flag in ("lstrip", "rstrip", "single_word", *["normalized"] * (scheme == "prepend")):
+                if token[flag]:
+                    raise refusal(f"the added token {token['content']!r} with {flag}", "one without")
+            if token["special"]:
+                types[token["id"]] = TokenType.CONTROL
+            elif found in _BYTE_LEVEL or SPACE not in token["content"]:  # Text has spaces instead, which merges join.
+                types[token["id"]] = TokenType.USER_DEFINED
+        values: Metadata = {"tokens": words, "token_type": list(map(int, types))}
+        if found in _BYTE_LEVEL:
+            # llama.cpp needs a merge. This one never applies.
+            merges = [" ".join(pair) for pair in model["merges"] or [(SPACE, SPACE)]]
+            return values | {"model": "gpt2", "pre": _BYTE_LEVEL[found], "merges": merges}, scheme
+        if (
+            missing := _BYTES
+            - ids.keys()
+            - {f"<0x{ord(word):02X}>" for word in ids if len(word) == 1 and word.isascii()}
+        ):
+            raise refusal(f"no token {min(missing)}", "one for each byte")
+        # llama.cpp has no merges for SentencePiece: it joins the neighbors that give the token with the highest score.
+        ranks = {left + right: rank for rank, (left, right) in reversed(list(enumerate(model["merges"])))}
+        for word, kind in zip(words, types, strict=True):
+            splits = ((word[:cut], word[cut:]) for cut in range(1, len(word)))
+            if kind == TokenType.NORMAL and word not in ranks and any(a in ids and b in ids for a, b in splits):
+                raise refusal(f"the token {word!r} without a merge", "one for each token that joins two others")
+        return values | {"model": "llama", "scores": [-float(ranks.get(word, 0)) for word in words]}, scheme
+
+    def _space(self, scheme: str, template: str, probes: list[str | UsageError], added: list[str]) -> str:
+        """Returns the space with which the chat template has to begin in place of the tokenizer's, or ''."""
+        if scheme == "first" and template:
+            self.remarks.append(
+                "begin prompts outside of chats with a space: llama.cpp would add it after each special token"
+            )
+            return "" if str(probes[0]).startswith((" ", *added)) else " "
+        if scheme in ("first", "always"):
+            if name := next((name for name in added for probe in probes if f"{name} " in str(probe)), ""):
+                raise refusal(f"a space after {name} in the chat template", "none with this tokenizer (legacy: true)")
+            self.remarks.append(
+                "llama.cpp inserts a space before a text and after special tokens, even if there is one"
+            )
+        return ""
+
+
+def _prefix(tokenizer: tokenizers.Tokenizer) -> list[int]:
+    """Returns the token that a tokenizer puts before a text, if any."""
+    tokenizer.no_padding()
+    sample = tokenizer.encode("a")
+    inserted = [token for token, sequence in zip(sample.ids, sample.sequence_ids, strict=True) if sequence is None]
+    if inserted not in ([], sample.ids[:1]):
+        raise refusal(f"a tokenizer that adds the tokens {inserted} to a text", "at most one, before it")
+    return inserted
+
+
+def _steps(document: Mapping[str, Any]) -> tuple[str, ...]:
+    """Describes what a ``tokenizer.json`` does to a text: each step with the options that are set, then those of the BPE."""
+
+    def described(step: Mapping[str, Any]) -> str:
+        values = (key if step[key] is True else step[key] for key in _OPTIONS if step.get(key))
+        return " ".join(
+            [step["type"], *("".join(one.values()) if isinstance(one, dict) else str(one) for one in values)]
+        )
+
+    pipeline = (*steps(document["normalizer"]), *steps(document["pre_tokenizer"]))
+    return *map(described, pipeline), *(key for key in _MODEL_OPTIONS if document["model"].get(key))
+
+
+def _with_variables(template: str, named: Mapping[str, str], given: Mapping[str, str], space: str) -> str:
+    """Returns a chat template that first sets the variables which it reads, and which llama.cpp lacks or sets (``given``) otherwise."""
+    used = set(re.findall(r"\w+", template))
+    lines = [
+        f"{{% set {key} = {json.dumps(value, ensure_ascii=False)} %}}\n"
+        for key, value in {**dict.fromkeys(given, ""), **named}.items()
+        if key in used and value != given.get(key)
+    ]
+    for key in sorted(used & {"tools", "documents"}):
+        lines.append(f"{{% if not {key} %}}{{% set {key} = none %}}{{% endif %}}\n")
+    if space:
+        lines.append("{% if true %}{{ ' ' }}{% endif %}\n")
+    return "".join(lines) + template
