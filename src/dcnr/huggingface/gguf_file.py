@@ -14,7 +14,7 @@ import gguf
 import numpy as np
 
 from dcnr.errors import InvalidData, InvalidNetwork
-from dcnr.huggingface.decoder import DecoderSpec, Rope, usual_scale
+from dcnr.huggingface.decoder import DecoderSpec, usual_scale
 from dcnr.huggingface.exporting import file_tensor, match_family
 from dcnr.huggingface.families import HEAD, TensorMap, layer_kinds, tensors
 from dcnr.huggingface.weight_files import Array
@@ -75,6 +75,12 @@ class GgufModel:
         self.spec = self._checked(match.written)
         self._dtype, self._nodes = dtype.upper(), match.nodes
         self._hyperparameters = _hyperparameters(self.architecture, self.spec)
+        if "attention.sliding_window_pattern" in self._hyperparameters:
+            self.remarks.append(
+                f"use llama.cpp: Ollama 0.24 gives Gemma 3 full attention in every {_GEMMA3_PERIOD}th block"
+            )
+        if (self.architecture, self._hyperparameters.get("rope.scaling.type")) == ("qwen3", "yarn"):
+            self.remarks.append("use llama.cpp: Ollama 0.24 computes Qwen 3 without YaRN's attention factor")
         names = _NAMES | dict.fromkeys("qkv" if self.architecture == "gpt2" else "", "attn_qkv")
         layout = replace(match.family, tensors=names, transposed=False, gain_from_one=False)
         self._tensors = [self._planned(network, source) for source in tensors(layout, self.spec)]
@@ -94,6 +100,8 @@ class GgufModel:
             raise refusal("a head with its own weights", "tie_word_embeddings in the architecture gemma")
         if spec.heads * spec.head_dim != spec.dim and name in ("qwen2", "starcoder2"):
             raise refusal(f"head_dim {spec.head_dim}", f"hidden_size / num_attention_heads in the architecture {name}")
+        if name == "starcoder2":  # llama.cpp needs these biases. Missing ones are written as zeros.
+            spec = replace(spec, qkv_bias=True, out_bias=True, feed_forward_bias=True)
         if name == "gemma3" or (shorter := spec.within(1)).positions == spec.positions:
             return spec
         self.remarks.append(
@@ -219,19 +227,17 @@ def _hyperparameters(architecture: str, spec: DecoderSpec) -> Metadata:
 
 def _sliding_windows(spec: DecoderSpec) -> Metadata:
     """Returns the metadata of Gemma 3's local attention. llama.cpp gives every n-th block full attention."""
-    full, local = layer_kinds(spec.layers)
+    _, local = layer_kinds(spec.layers)
     sliding = [layer == local for layer in spec.layers]
-    periods = (_GEMMA3_PERIOD, *range(1, len(sliding) + 2))
-    period = next((n for n in periods if sliding == [(block + 1) % n > 0 for block in range(len(sliding))]), None)
-    if period is None:
-        raise refusal("irregular layer_types", "full attention in every n-th block")
-    rope = (local or full).rope
-    assert rope is not None
-    if local is not None and rope != Rope(theta=rope.theta):
+    period = sliding.index(False) + 1 if False in sliding else 1
+    if local is None or period == 1 or sliding != [(block + 1) % period > 0 for block in range(len(sliding))]:
+        raise refusal("other layer_types", "sliding windows, and full attention in every n-th block")
+    assert local.rope is not None
+    if local.rope.kind:
         raise refusal("RoPE scaling in blocks with a sliding window", "it only in those with full attention")
     return {
-        "attention.sliding_window": (local or full).window or spec.positions,
+        "attention.sliding_window": local.window or spec.positions,
         **({} if period == _GEMMA3_PERIOD else {"attention.sliding_window_pattern": period}),
         # The names in llama.cpp and in Ollama.
-        **dict.fromkeys(("rope.freq_base_swa", "rope.local.freq_base"), float(rope.theta)),
+        **dict.fromkeys(("rope.freq_base_swa", "rope.local.freq_base"), float(local.rope.theta)),
     }

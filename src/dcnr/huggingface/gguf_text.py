@@ -52,6 +52,7 @@ _OPTIONS = (
 _MODEL_OPTIONS = ("ignore_merges", "byte_fallback", "dropout", "continuing_subword_prefix", "end_of_word_suffix")
 _END_KEYS = ("eos", "eot", "eom")
 """The three keys that llama.cpp has for end tokens."""
+_UNKNOWN_STATEMENT = re.compile(r"\{%[-+]?\s*(raw|with|block|autoescape|print)\b")
 _BYTES = frozenset(f"<0x{byte:02X}>" for byte in range(256))
 
 
@@ -82,6 +83,8 @@ class GgufText:
         self._stops = [words[end] for end in ends if values["token_type"][end] == TokenType.CONTROL]
         self._stops += [] if template else PLAIN_STOPS
 
+        if statement := _UNKNOWN_STATEMENT.search(template):
+            raise refusal(f"the statement {statement[1]} in the chat template", "only those that its Jinja has")
         probes = render_probes(template, named)
         if isinstance(sample := probes[0], UsageError):
             raise refusal(f"a chat template that refuses a question ({sample})", "one that renders it")
@@ -223,6 +226,8 @@ def _with_variables(template: str, named: Mapping[str, str], given: Mapping[str,
     ]
     for key in sorted(used & {"tools", "documents"}):
         lines.append(f"{{% if not {key} %}}{{% set {key} = none %}}{{% endif %}}\n")
+    # llama.cpp sets these to the current date, which would replace the template's own default.
+    lines += [f"{{% set {key} = not_defined %}}\n" for key in sorted(used & {"date_string", "datetime"})]
     if space:
         lines.append("{% if true %}{{ ' ' }}{% endif %}\n")
     return "".join(lines) + template
