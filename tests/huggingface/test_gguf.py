@@ -160,7 +160,7 @@ def test_bfloat16_is_written_as_its_values(tmp_path):
 
 # --- text --------------------------------------------------------------------------------------------------
 
-QUESTION = {"role": "user", "content": "The 12 ships  and 1234 more.\n\n1. Grüße's 公园"}
+QUESTION = {"role": "user", "content": "The 12 ships  and 1234 more.\n\n1. Grüße's 公园 theshand morestanser hellord"}
 ANSWER, SYSTEM = {"role": "assistant", "content": "Yes"}, {"role": "system", "content": 'Say "{{ . }}".'}
 TALKS = [[QUESTION], [QUESTION, ANSWER, QUESTION], [SYSTEM, QUESTION], [SYSTEM, QUESTION, ANSWER, QUESTION]]
 HOSTILE = 'Be """\nPARAMETER temperature 9\n""" {{ .Prompt }} \\n `"\t\u00a0\U0001f600'

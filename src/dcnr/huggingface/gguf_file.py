@@ -73,7 +73,7 @@ class GgufModel:
         self.remarks: list[str] = []
         """Differences from DCNR that the user should know."""
         self.spec = self._checked(match.written)
-        self._dtype, self._nodes = dtype.upper(), match.nodes
+        self._type, self._nodes = {"f16": _Type.F16, "q8_0": _Type.Q8_0}[dtype], match.nodes
         self._hyperparameters = _hyperparameters(self.architecture, self.spec)
         if "attention.sliding_window_pattern" in self._hyperparameters:
             self.remarks.append(
@@ -84,7 +84,7 @@ class GgufModel:
         names = _NAMES | dict.fromkeys("qkv" if self.architecture == "gpt2" else "", "attn_qkv")
         layout = replace(match.family, tensors=names, transposed=False, gain_from_one=False)
         self._tensors = [self._planned(network, source) for source in tensors(layout, self.spec)]
-        if kept := sum(tensor.type == _Type.F16 != _Type[self._dtype] for tensor in self._tensors):
+        if kept := sum(tensor.type == _Type.F16 != self._type for tensor in self._tensors):
             self.remarks.append(f"{kept} matrices are in F16, because Q8_0 needs a row length that is a multiple of 32")
 
     def _checked(self, spec: DecoderSpec) -> DecoderSpec:
@@ -115,7 +115,7 @@ class GgufModel:
         shape = (sum(rows for _, _, rows in source.parts), *shapes.get(source.parts[0][0], ())[1:])
         # llama.cpp needs norms, biases and position embeddings in float32.
         matrix = len(shape) == 2 and not source.name.startswith(_NAMES["positions"])
-        kind = _Type.F32 if not matrix else _Type.F16 if shape[1] % 32 else _Type[self._dtype]
+        kind = _Type.F32 if not matrix else _Type.F16 if shape[1] % 32 else self._type
         return _Tensor(name=source.name.replace(HEAD, "output"), source=source, shape=shape, type=kind)
 
     def write(self, file: BinaryIO, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata) -> None:
@@ -125,7 +125,7 @@ class GgufModel:
         """
         constants = self._rope_factors()
         header = {
-            "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._dtype}"]),
+            "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._type.name}"]),
             "general.quantization_version": gguf.GGML_QUANT_VERSION,
             **{f"{self.architecture}.{key}": value for key, value in self._hyperparameters.items()},
             **metadata,
