@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import gguf
 import numpy as np
 import pytest
 import yaml
@@ -101,6 +102,10 @@ def test_the_life_of_an_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
         merged = load_file(tmp_path / "merged.safetensors")
         assert merged.keys() == trained.keys() == {name for part in net.weights(BASE) for name in part}
         assert all(np.array_equal(merged[name], trained[name]) for name in merged)
+
+        model("export-gguf", "second", tmp_path / "merged.gguf")
+        written = {tensor.name: tensor.data for tensor in gguf.GGUFReader(tmp_path / "merged.gguf").tensors}
+        assert np.array_equal(written["blk.1.ffn_up.weight"], trained["block_1_up.weight"].astype(np.float16))
 
         assert f"is the base of the adapters '{ADAPTER}', 'second'" in model("delete", BASE, fails=True)
         assert [net.roll_back("current").release for _ in range(2)] == [first, base]

@@ -2,13 +2,16 @@
 
 import json
 import os
+import urllib.request
 from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+from typer.testing import CliRunner
 
 import dcnr
+from dcnr.cli.main import app
 from dcnr.compute.state import VNodeState
 from dcnr.devtools.bench import finetune_lora
 from dcnr.devtools.bench.dates import examples
@@ -17,6 +20,7 @@ from dcnr.model.analysis import analyse
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.record import Record
 from dcnr.session.rows import microbatch_rows
+from tests import llama_cpp
 from tests.e2e.following import Following
 from tests.e2e.processes import hosts
 from tests.huggingface.conftest import _imported, peft, transformers  # noqa: F401
@@ -145,3 +149,49 @@ def test_the_benchmark_compares_speed_and_memory_with_peft(peft, monkeypatch):  
     assert speed["value"] == round(ours / theirs, 4)
     # Both hold the model's 135 million weights.
     assert min(memory["samples"].values()) > 2 * 135e6
+
+
+@pytest.mark.skipif("GGUF_TRIAL" not in os.environ, reason="takes minutes: set GGUF_TRIAL=1")
+@pytest.mark.timeout(1800)
+def test_a_tuned_model_answers_the_same_in_llama_cpp_and_ollama(tmp_path):
+    known = examples(450)
+    talks, answers = [example["messages"][:-1] for example in known[400:]], {}
+    with (
+        LocalNetwork(tmp_path / "network", 1, 1, gateway=("--listen", "127.0.0.1:0")) as local,
+        dcnr.connect(local.address) as net,
+    ):
+
+        def ask(path, **body):
+            request = urllib.request.Request(f"http://{local.gateways[0].address}{path}", json.dumps(body).encode())
+            with urllib.request.urlopen(request) as response:
+                return json.load(response)
+
+        net.add_release(dcnr.pretrained(published()), NAME)
+        net.train(NAME, net.add_data(known[:400], like=NAME, split=0.0), name="club", **TRAINING).wait(progress=False)
+        net.promote("club", "club-v1")
+        prompts = [ask("/tokenize", model="club-v1", messages=talk)["tokens"] for talk in talks]
+        ours = [answer(ask, talk) for talk in talks]
+        for dtype in ("f16", "q8_0"):
+            words = ["model", "export-gguf", "club-v1", str(tmp_path / f"{dtype}.gguf"), "--dtype", dtype]
+            done = CliRunner().invoke(app, words, env={"DCNR_NETWORK": local.address})
+            assert (done.exit_code, done.stderr) == (0, "")
+    for dtype in ("f16", "q8_0"):
+        with llama_cpp.llama_server(tmp_path / f"{dtype}.gguf") as server:
+            assert [server.prompt(talk) for talk in talks] == prompts
+            answers[f"llama.cpp, {dtype}"] = [answer(server.ask, talk) for talk in talks]
+        with llama_cpp.ollama(tmp_path) as server:
+            server.create("club-v1", tmp_path / f"{dtype}.Modelfile")
+            replies = [server.chat("club-v1", talk) for talk in talks]
+            assert [reply["prompt_eval_count"] for reply in replies] == list(map(len, prompts))
+            answers[f"Ollama, {dtype}"] = [(reply["message"]["content"], reply["done_reason"]) for reply in replies]
+    same = {name: sum(a == b for a, b in zip(ours, theirs, strict=True)) for name, theirs in answers.items()}
+    right = sum(text == one["messages"][-1]["content"] for (text, _), one in zip(ours, known[400:], strict=True))
+    print(f"right in DCNR: {right}; same answers: {same}")  # noqa: T201
+    assert {reason for one in (ours, *answers.values()) for _, reason in one} == {"stop"}
+    assert min(same.values()) >= 48
+
+
+def answer(ask, messages):
+    """The greedy answer of an OpenAI-compatible server, and why it has ended."""
+    (choice,) = ask("/v1/chat/completions", model="club-v1", messages=messages, temperature=0, max_tokens=32)["choices"]
+    return choice["message"]["content"], choice["finish_reason"]
