@@ -226,9 +226,15 @@ def with_message(**message: object) -> str:
         (
             "a.jsonl",
             with_message(role="assistant", tool_calls=[{"id": 1}]),
-            "line 2: found the field 'tool_calls'.*tool calls cannot",
+            "line 2: message 2 .*expected a function with a name",
         ),
-        ("a.jsonl", with_message(role="tool", content="5"), "line 2: found the role 'tool'.*tool calls cannot"),
+        (
+            "a.jsonl",
+            with_message(role="assistant", tool_calls=[{"name": "f", "arguments": "{"}]),
+            "line 2: .*expected JSON",
+        ),
+        ("a.jsonl", with_message(role="user", tool_calls=[{"name": "f"}]), "line 2: .*tool calls with the role 'user'"),
+        ("a.jsonl", with_message(role="user", content=[{"type": "tool_result"}]), "line 2: .*'tool_result'.*cannot"),
         ("a.jsonl", with_message(role="user", content=[{"type": "image_url"}]), "line 2: .*'image_url'.*images cannot"),
         ("a.jsonl", with_message(role="user", content=[{"type": "file"}]), "line 2: message 2 .*'file'.*expected text"),
         (

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -13,11 +14,14 @@ import dcnr
 from dcnr.client.blocking import Client, Run
 from dcnr.client.inference import Answers
 from dcnr.config import LIMITS
+from dcnr.data.text import byte_tokenizer
+from dcnr.inference.chat.output import OutputFormat
+from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.protocol.messages import Sampling, TokenLogprobs
+from dcnr.protocol.messages import Constraint, Sampling, TokenLogprobs
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
 from tests.e2e.test_releases import Half
@@ -38,11 +42,17 @@ class Token(NamedTuple):
 
 
 async def written(
-    answers: Answers, enough: Callable[[list[str]], bool], position: int = 0, happens: Callable[[str], object] = print
+    answers: Answers,
+    enough: Callable[[list[str]], bool],
+    position: int = 0,
+    happens: Callable[[str], object] = print,
+    **more: Any,
 ) -> list[Token]:
     """Reads a response until the PNodes of its tokens are ``enough``. At ``position``, something happens to the current PNode."""
     found, peers = [], []
-    async with aclosing(answers.stream(PROMPT, max_tokens=10**6, sampling=SAMPLING, seed=7, logprobs=2)) as pieces:
+    async with aclosing(
+        answers.stream(PROMPT, max_tokens=10**6, sampling=SAMPLING, seed=7, logprobs=2, **more)
+    ) as pieces:
         async for piece in pieces:
             for token, logprobs in zip(piece.tokens, piece.logprobs, strict=True):
                 found.append(Token(token, logprobs, piece.fingerprint))
@@ -82,6 +92,24 @@ async def test_no_token_changes_when_processes_are_killed(tmp_path: Path) -> Non
                 assert await written(answers, as_long_as(500), 1, lambda _: local.kill_orchestrator()) == whole
                 local.start_orchestrator()
                 assert await tokens(answers) == whole[:LENGTH]
+
+
+async def test_no_token_of_a_constrained_answer_changes_when_its_pnode_is_killed(tmp_path: Path) -> None:
+    schema = {"type": "array", "items": {"type": "string", "pattern": "^[a-z]{3}-[0-9]$"}, "minItems": 10**6}
+    constraint = Constraint(grammar=grammar_of(OutputFormat(schema=schema), {}), logit_bias=((ord("7"), 100.0),))
+    with LocalNetwork(tmp_path / "network", 2, 1) as local:
+        async with dcnr.AsyncClient(local.address) as net:
+            await net.add_release(Half(ENDLESS, byte_tokenizer().to_json()), name="words")
+            async with net.answers("words") as answers:
+
+                def kill(peer: str) -> None:
+                    local.kill([child.peer for child in local.pnodes].index(peer))
+
+                more = {"constraint": constraint, "stop": (255,)}
+                continued = await written(answers, failed_over, 20, kill, **more)
+                assert continued == await written(answers, as_long_as(len(continued)), **more)
+    items = json.loads(bytes(token.id for token in continued).rpartition(b",")[0] + b"]")
+    assert {item[3:] for item in items} == {"-7"}
 
 
 async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Path) -> None:

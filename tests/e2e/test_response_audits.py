@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from contextlib import aclosing
 from dataclasses import replace
@@ -16,6 +17,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.connect import AsyncClient
+from dcnr.data.text import byte_tokenizer
+from dcnr.inference.constraints.matcher import constraints_feature
 from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
@@ -47,7 +50,7 @@ async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
 
 @pytest.mark.trial
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("served", ["words", "adapter"])
+@pytest.mark.parametrize("served", ["words", "adapter", "grammar"])
 async def test_strangers_are_audited_and_a_liar_is_convicted(
     served: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,6 +61,8 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
             for peer in (trusted, liar):
                 await net.drain(peer)
             await net.add_release(Half(SHORT, b""), name="words")
+            tokenizer = byte_tokenizer().to_json()
+            await net.add_release(Half(SHORT, tokenizer), name="grammar")
             module = "base_model.model.model.layers.0.self_attn.v_proj"
             a, b = np.random.default_rng(0).normal(size=(2, 32, 32)).astype("f4")
             tensors = {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}
@@ -77,6 +82,14 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
                     min_tokens=8,
                     stop=tuple(range(40)),
                 )
+                if served == "grammar":
+                    constraint = m.Constraint(
+                        grammar="start: /[x-z]{9}/",
+                        logit_bias=((ord("x"), 1.0),),
+                        tokenizer=hashlib.sha256(tokenizer).hexdigest(),
+                        feature=constraints_feature(),
+                    )
+                    question = replace(question, min_tokens=0, constraint=constraint)
                 async with aclosing(net.data.answer(replica.addresses, question)) as parts:
                     (receipt,) = [part async for part in parts][-1].receipt
                 for peer in (trusted, liar):

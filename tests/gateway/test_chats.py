@@ -133,8 +133,8 @@ TOOL = {"type": "function", "function": {"name": "f"}}
 @pytest.mark.parametrize(
     ("field", "value", "message"),
     [
-        ("tools", [TOOL], "tools: this gateway does not support it. Leave it out"),
-        ("response_format", {"type": "json_object"}, "response_format: this gateway does not support it. Leave it out"),
+        ("functions", [TOOL], "functions: this gateway does not support it. Leave it out"),
+        ("response_format", "json", 'response_format: expected an object, found "json"'),
         ("temperature", "hot", 'temperature: expected a number from 0 to 100, found "hot"'),
         ("temperature", True, "temperature: expected a number from 0 to 100, found true"),
         ("n", 1000, "n: expected an integer from 1 to 128, found 1000"),
@@ -143,12 +143,12 @@ TOOL = {"type": "function", "function": {"name": "f"}}
         (
             "messages[0].role",
             [{"role": "tool", "content": "1"}],
-            "messages[0].role: this gateway does not support tools",
+            "messages[0].role: this model's chat template has no tools, so it cannot show the model calls or their results",
         ),
         (
-            "content[0].type",
+            "messages[0].content[0].type",
             [{"role": "user", "content": [{"type": "image_url"}]}],
-            "content[0].type: this gateway only reads text, found 'image_url'",
+            "messages[0].content[0].type: this gateway only reads text, found 'image_url'",
         ),
         ("messages[0].content", [{"role": "user", "content": "\ud83d"}], None),
         ("top_logprobs", 3, "top_logprobs: it needs logprobs: true"),

@@ -47,9 +47,9 @@ async def test_openai():
             assert text.choices[0].text == "HiHello"
             with pytest.raises(openai.NotFoundError):
                 client.chat.completions.create(model="gpt-4", messages=HELLO)
-            with pytest.raises(openai.BadRequestError, match="does not support it") as refused:
+            with pytest.raises(openai.BadRequestError, match="name: expected") as refused:
                 client.chat.completions.create(model="current", messages=HELLO, tools=[{"type": "function"}])
-            assert refused.value.param == "tools"
+            assert refused.value.param == "tools[0].name"
 
     async with served(Model()) as address:
         await asyncio.to_thread(ask, address)

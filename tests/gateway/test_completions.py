@@ -84,7 +84,7 @@ async def test_too_many_prompts_are_refused_before_they_are_read():
     assert (status, found["error"]["message"]) == (400, "prompt: one request has at most 4 prompts, found 5")
 
 
-@pytest.mark.parametrize("field", ["suffix", "logit_bias"])
+@pytest.mark.parametrize("field", ["suffix", "tools"])
 async def test_fields_that_would_change_the_answer_are_refused(field):
     async with asked(Model()) as session:
         status, found = await post(session, PATH, prompt="a", **{field: {"5": 1}})

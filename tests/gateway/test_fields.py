@@ -14,13 +14,13 @@ CHAT, COMPLETIONS = "/v1/chat/completions", "/v1/completions"
 HELLO = [{"role": "user", "content": "Hi"}]
 WORKING = """add_generation_prompt add_special_tokens best_of chat_template_kwargs continue_final_message echo frequency_penalty ignore_eos
 include_stop_str_in_output logprobs max_completion_tokens max_tokens messages min_p min_tokens model n presence_penalty prompt
-reasoning_effort repetition_penalty seed skip_special_tokens stop stop_token_ids stream stream_options temperature top_k top_logprobs top_p"""
-WITHOUT_EFFECT = """metadata parallel_tool_calls prompt_cache_key prompt_cache_options prompt_cache_retention safety_identifier service_tier
+reasoning_effort repetition_penalty seed skip_special_tokens stop stop_token_ids stream stream_options temperature top_k top_logprobs top_p
+include_reasoning logit_bias parallel_tool_calls response_format tool_choice tools"""
+WITHOUT_EFFECT = """metadata prompt_cache_key prompt_cache_options prompt_cache_retention safety_identifier service_tier
 store user media_io_kwargs mm_payload mm_processor_kwargs priority request_id return_mm_kwargs routed_experts_prompt_start session_id
 spaces_between_special_tokens stream_interval truncation_side"""
-OPENAI = """audio function_call functions logit_bias modalities moderation prediction response_format suffix tool_choice tools verbosity
-web_search_options"""
-VLLM = """allowed_token_ids bad_words cache_salt chat_template documents ec_transfer_params include_reasoning kv_transfer_params length_penalty
+OPENAI = "audio function_call functions modalities moderation prediction suffix verbosity web_search_options"
+VLLM = """allowed_token_ids bad_words cache_salt chat_template documents ec_transfer_params kv_transfer_params length_penalty
 logprob_token_ids prompt_embeds prompt_logprobs repetition_detection return_prompt_text return_token_ids return_token_offsets
 return_tokens_as_token_ids return_weight_versions structured_outputs thinking_token_budget truncate_prompt_tokens use_beam_search vllm_xargs
 watermarking"""
@@ -30,8 +30,8 @@ watermarking"""
 @pytest.mark.parametrize("path", [CHAT, COMPLETIONS, "/tokenize"])
 async def test_fields_that_are_not_implemented_are_refused_unless_they_are_neutral(path):
     assert not {*WORKING.split(), *WITHOUT_EFFECT.split()} & _NEUTRAL.keys()
-    meant = {"tool_choice": "required", "prompt_logprobs": 0, "thinking_token_budget": 0, "web_search_options": {}}
-    meant |= {"include_reasoning": False, "modalities": ["text", "audio"]}
+    meant = {"prompt_logprobs": 0, "thinking_token_budget": 0, "web_search_options": {}}
+    meant |= {"modalities": ["text", "audio"]}
     neutral = {
         "tool_choice": "none",
         "length_penalty": 1.0,

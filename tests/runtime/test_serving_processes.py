@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+import re
 import signal
 from contextlib import aclosing
 from dataclasses import replace
@@ -13,8 +14,10 @@ import torch
 
 from dcnr.compute.state_object import StateObject
 from dcnr.config import LIMITS
+from dcnr.data.text import byte_tokenizer
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.ids import Incarnation, PeerId, SessionId
+from dcnr.inference.constraints.matcher import constraints_feature
 from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.machine import HUNG, DrawAgain, Serve
 from dcnr.membership.identity import sign
@@ -24,6 +27,7 @@ from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.runtime.keys import verify
+from dcnr.session.dataset import tokenizer_key
 from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
@@ -33,6 +37,14 @@ from tests.runtime.test_watchdog import IMPATIENT
 from tests.waiting import until
 
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
+TOKENIZER = byte_tokenizer().to_json()
+TOKENIZER_SHA256 = hashlib.sha256(TOKENIZER).hexdigest()
+DIGITS = m.Constraint(
+    grammar="start: /[0-9]{9}/",
+    logit_bias=((ord("7"), 1.0),),
+    tokenizer=TOKENIZER_SHA256,
+    feature=constraints_feature(),
+)
 
 
 class Store:
@@ -51,6 +63,11 @@ class Store:
     async def get_object(self, peer, session, sha256, token, address=""):
         self.read += 1
         return self.objects[sha256]
+
+    async def get_dataset_object(self, key, token="", peer=None):
+        assert key == tokenizer_key(TOKENIZER_SHA256)
+        self.read += 1
+        return TOKENIZER
 
 
 class Served:
@@ -110,6 +127,7 @@ def model_of(store, parts=()):
         precision="fp16",
         time_to_live_s=60.0,
         vocabulary=80,
+        tokenizer=TOKENIZER_SHA256,
         parts=tuple(parts),
         positions=4096 if parts else 0,
     )
@@ -164,6 +182,19 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     await servings.draw_again(DrawAgain(peer=PeerId("o"), receipt=forged.to_bytes()), served.post)
     assert "repetition_penalty is 0.0" in served.states.pop().message.reason
 
+    # A grammar that cannot be used ends only its own request.
+    constrained = replace(questions[0], stop=(0,), constraint=DIGITS)
+    digits = await answer(servings, constrained)
+    assert re.fullmatch(rb"\d{9}\0", bytes(digits))
+    for changes, reason in (
+        ({"grammar": "start: x"}, "unknown name"),
+        ({"grammar": 'start: "1z"'}, "no text matches it"),
+        ({"tokenizer": "0" * 64}, "another tokenizer"),
+        ({"feature": "llguidance-0"}, "needs 'llguidance-0'"),
+    ):
+        with pytest.raises(UsageError, match=reason):
+            await answer(servings, replace(constrained, constraint=replace(DIGITS, **changes)))
+
     # Who goes away before the end leaves no work.
     ask = replace(questions[0], max_tokens=190)
     async with aclosing(servings.ask(ask, to_proto(ask).SerializeToString())) as parts:
@@ -183,7 +214,8 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     serving = asyncio.create_task(servings.serve(effect, store, Links(), served.post))
     servings.permit("one", ("t",))
     await served.until("ready")
-    assert store.read == before, "the weights are at home"
+    assert await answer(servings, constrained) == digits
+    assert store.read == before, "the weights and the tokenizer are at home"
     assert await answer(servings, questions[1]) == together[1]
     servings.stop("one", 60.0)
     await serving
@@ -259,6 +291,7 @@ async def test_a_model_that_is_split_gives_the_same_tokens(home, start):
     for each in heard.values():
         await each.until("ready")
     questions = [*asks(), replace(asks()[0], logprobs=2, sampling=m.Sampling(repetition_penalty=1.2))]
+    questions.append(replace(asks()[1], stop=(0,), constraint=DIGITS))
     expected = await asyncio.gather(*(answer(servings["whole"], ask) for ask in questions))
     assert await asyncio.gather(*(answer(servings["a"], ask) for ask in questions)) == expected
     for each in servings.values():

@@ -27,6 +27,9 @@ _GREEDY_TEMPERATURE: Final = 1e-5
 """Temperatures up to this mean greedy decoding: quotients could overflow, and the most probable token would be sampled anyway."""
 _LINES: Final = 64
 """The vocabulary is searched as a table with this many lines: first for a column, then within that."""
+_MASK_TERMS: Final = np.where(np.arange(256)[:, None] >> np.arange(8) & 1, 0.0, -np.inf).astype(np.float32)
+"""For each byte of a token mask, what is added to the logits of its eight tokens."""
+_FINITE_LEAST: Final = float(np.finfo(np.float32).min)
 _DIGITS: Final = Context(prec=17)
 LOGPROB_LEAST: Final = -9999.0
 """The logprob that is reported for impossible tokens: JSON has no infinities."""
@@ -68,7 +71,12 @@ def process_logits(logits: NDArray, queries: Sequence[TokenQuery], vocabulary: i
     for index, query in enumerate(queries):
         if query.known < 0:
             row = penalized(logits[index, :vocabulary], query)
+            if query.mask:
+                row = _masked(row, query.mask)
             tokens[index] = int(row.argmax())
+            if query.mask and row[tokens[index]] == -np.inf:  # The model rules out all that the grammar allows.
+                row = _masked(np.zeros_like(row), query.mask)
+                tokens[index] = int(row.argmax())
             _expect_finite(row[tokens[index]])
             if query.sampling.temperature > _GREEDY_TEMPERATURE and query.sampling.top_k != 1:
                 drawn[index] = row
@@ -92,12 +100,12 @@ def _expect_finite(largest: NDArray) -> None:
 
 
 def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
-    """Returns ``logits`` [vocabulary] with bias, penalties, suppressed tokens and mask applied.
+    """Returns ``logits`` [vocabulary] with bias, penalties and suppressed tokens applied.
 
     ``repetition_penalty`` divides the positive logits of tokens in prompt and completion and multiplies the negative ones (Keskar et al.,
     2019). ``presence_penalty`` is subtracted once for a token in the completion, ``frequency_penalty`` for each occurrence.
     """
-    if not (query.prompt or query.answer or query.suppressed or query.logit_bias or query.mask):
+    if not (query.prompt or query.answer or query.suppressed or query.logit_bias):
         return logits
     logits, sampling = logits.copy(), query.sampling
 
@@ -115,12 +123,13 @@ def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
         logits[list(counts)] -= less.astype(np.float32)
     if len(suppressed := known(list(set(query.suppressed)))) < len(logits):
         logits[suppressed] = -np.inf
-    if query.mask:
-        allowed = np.unpackbits(np.frombuffer(query.mask, np.uint8), count=len(logits), bitorder="little").view(bool)
-        np.copyto(logits, -np.inf, where=~allowed)
-        if logits.max() == -np.inf:  # The model rules out all that the grammar allows.
-            logits[allowed] = 0.0
     return logits
+
+
+def _masked(logits: NDArray, mask: bytes) -> NDArray:
+    result: NDArray = _MASK_TERMS.take(np.frombuffer(mask, np.uint8), axis=0, mode="wrap").reshape(-1)[: len(logits)]
+    result += logits
+    return result
 
 
 def _softmax(rows: Sequence[NDArray], factors: Sequence[float], backend: Backend) -> NDArray:
@@ -168,7 +177,7 @@ def _truncated(logits: NDArray, probabilities: NDArray, sampling: Sampling) -> N
     most = min(sampling.top_k or len(logits), len(logits))
     examined = most if sampling.top_k else min(_FIRST_TOP, most)
     while True:
-        ids = _top(logits, examined)
+        ids = _top(logits, examined, _FINITE_LEAST)
         kept, sums = len(ids), np.cumsum(probabilities[ids], dtype=np.float64)
         if sampling.top_p < 1.0:
             kept = min(kept, int(np.searchsorted(sums, sampling.top_p * (sums[-1] if sampling.top_k else 1.0))) + 1)
@@ -179,12 +188,12 @@ def _truncated(logits: NDArray, probabilities: NDArray, sampling: Sampling) -> N
         examined = min(most, 8 * examined)
 
 
-def _top(logits: NDArray, count: int) -> NDArray:
-    """The ids of the ``count`` largest logits, the largest first."""
+def _top(logits: NDArray, count: int, least: float = -np.inf) -> NDArray:
+    """The ids of the ``count`` largest logits that are not below ``least``, the largest first."""
     columns = len(logits) // _LINES
     # The count-th largest of the columns' maxima is a close lower bound, and much cheaper than that of all logits.
     bounds = logits[: _LINES * columns].reshape(_LINES, -1).max(axis=0) if count <= columns else logits
-    ids = np.flatnonzero(logits >= np.partition(bounds, -count)[-count])
+    ids = np.flatnonzero(logits >= max(least, np.partition(bounds, -count)[-count]))
     return ids[np.argsort(-logits[ids], kind="stable")[:count]]
 
 

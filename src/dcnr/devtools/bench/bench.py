@@ -32,6 +32,7 @@ BENCHMARKS = {
     "mixed": ("dcnr.devtools.bench.mixed", "audits of mixed sessions: false accusations, detected errors"),
     "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
     "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
+    "structured": ("dcnr.devtools.bench.structured", "speed of structured output, against free text"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
     "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
 }

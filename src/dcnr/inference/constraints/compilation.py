@@ -11,23 +11,27 @@ import json
 import resource
 import signal
 import sys
+import threading
 from bisect import bisect_left
 from collections.abc import Iterator
 
-from dcnr.inference.constraints.matcher import compile_error
+from dcnr.inference.constraints.matcher import compile_error, start_error
 from dcnr.inference.constraints.schemas import Path, Schema, json_rule, transform
 
+_STACK_BYTES = 1 << 20
+"""Less than the threads of a serving process have, so that a grammar that would overflow their stacks overflows this one."""
+_ONE_OF = "oneOf is only supported if its alternatives clearly exclude each other. Use anyOf"
 Verdict = tuple[str, Path, str]
 """A field of the request, the path of a subschema in it, and why that is refused; '' = it is not."""
 
 
 def verdicts(grammar: str, schemas: dict[str, Schema], cpu_s: float) -> Iterator[Verdict]:
     """Yields the verdict that holds if the next step never returns, and at the end the final one."""
-    too_complex = f"it is too complex to compile within {cpu_s:g} s of CPU time"
+    too_complex = f"it is too complex: compiling it exceeds {cpu_s:g} s of CPU time, or the memory for it"
     for field, schema in schemas.items():
         yield field, (), too_complex
         if error := _error(schema):
-            reason = f"this is not supported: {error}"
+            reason = _ONE_OF if "coerce_one_of" in error else f"this is not supported: {error}"
             yield field, (), reason
             yield field, _culprit(schema, error), reason
             return
@@ -36,7 +40,7 @@ def verdicts(grammar: str, schemas: dict[str, Schema], cpu_s: float) -> Iterator
 
 
 def _error(schema: Schema) -> str:
-    return compile_error(f"start: {json_rule(schema)}")
+    return start_error(f"start: {json_rule(schema)}")
 
 
 def _culprit(schema: Schema, error: str) -> Path:
@@ -61,9 +65,14 @@ def main(cpu_s: float, memory_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     request = json.load(sys.stdin.buffer)
     signal.setitimer(signal.ITIMER_PROF, cpu_s)  # It counts CPU time, so a busy machine does not matter.
-    for verdict in verdicts(request["grammar"], request["schemas"], cpu_s):
-        sys.stdout.write(json.dumps(verdict) + "\n")
-        sys.stdout.flush()
+
+    def write() -> None:
+        for verdict in verdicts(request["grammar"], request["schemas"], cpu_s):
+            sys.stdout.write(json.dumps(verdict) + "\n")
+            sys.stdout.flush()
+
+    threading.stack_size(_STACK_BYTES)
+    threading.Thread(target=write).start()
 
 
 if __name__ == "__main__":

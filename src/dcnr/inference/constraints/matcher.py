@@ -7,13 +7,16 @@ request, and an auditor, compute the same masks.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cache
 from importlib import metadata
 from typing import Any, cast
 
 from llguidance import LLMatcher, LLParserLimits, LLTokenizer
 
+from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.protocol.inference import CONSTRAINTS, Ask
 
@@ -37,9 +40,16 @@ def compile_error(grammar: str) -> str:
     return _reason(LLMatcher.validate_grammar(grammar + _NO_FORCING, limits=_PARSER_LIMITS))
 
 
+def start_error(grammar: str) -> str:
+    """Like :func:`compile_error`, but also computes the first token mask. The grammar must not have special tokens."""
+    matcher = LLMatcher(LLTokenizer("byte", slices=[]), grammar + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS)
+    matcher.compute_bitmask()
+    return _reason(matcher.get_error())
+
+
 def _reason(message: str) -> str:
     """An error of llguidance on one line, without its excerpt of the grammar."""
-    return " ".join(_LOCATION.sub("", message).split())[:300]
+    return " ".join(_LOCATION.sub("", message).split()).replace("NoExtensionBias", "no text matches it")[:300]
 
 
 class Vocabulary:
@@ -75,9 +85,12 @@ class GrammarMatcher:
         self._inner = LLMatcher(
             vocabulary.inner, ask.constraint.grammar + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS
         )
-        self._inner.consume_tokens(list(ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]))
-        self._check()
+        self._left_s = LIMITS.grammar_cpu_s
         self._mask: bytes | None = None
+        self._check()
+        for token in ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]:
+            with self._step():
+                self._inner.consume_token(token)
 
     def next_mask(self, previous: int) -> bytes:
         """Returns the tokens that may follow, one bit for each id, lowest bit first. Call it once for each position, in order.
@@ -92,10 +105,11 @@ class GrammarMatcher:
             if not allowed or previous in self._stop:
                 self._mask = b""
                 return b""
-            self._inner.consume_token(previous)
-        mask = bytearray(self._inner.compute_bitmask())
-        complete = self._inner.is_accepting()
-        self._check()
+        with self._step():
+            if self._mask is not None:
+                self._inner.consume_token(previous)
+            mask = bytearray(self._inner.compute_bitmask())
+            complete = self._inner.is_accepting()
         for token in (self._size, *self._stop):
             mask[token >> 3] &= ~(1 << (token & 7))
         for token in self._stop if complete else ():
@@ -106,6 +120,19 @@ class GrammarMatcher:
             )
         self._mask = bytes(mask)
         return self._mask
+
+    @contextmanager
+    def _step(self) -> Iterator[None]:
+        """Charges the work for one token to the completion's budget of CPU time."""
+        started_s = time.thread_time()
+        yield
+        self._check()
+        self._left_s += LIMITS.mask_cpu_s - (time.thread_time() - started_s)
+        self._left_s = min(self._left_s, LIMITS.grammar_cpu_s)
+        if self._left_s < 0:
+            raise UsageError(
+                f"the grammar is too complex: it takes more than {1000 * LIMITS.mask_cpu_s:g} ms per token"
+            )
 
     def _check(self) -> None:
         if self._inner.is_error():

@@ -1,0 +1,54 @@
+"""A model with a real chat template and fixed answers, which must match the grammar of their request."""
+
+from dataclasses import dataclass, field, replace
+
+from dcnr.errors import UsageError
+from dcnr.gateway.ports import Prompt
+from dcnr.inference.chat.rendering import render
+from dcnr.inference.chat.tools import with_template_ids
+from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.protocol.inference import Ask, Sampling
+from tests.gateway.serving import Model
+from tests.tool_templates import HERMES
+
+
+def call(name, arguments):
+    return f'<tool_call>\n{{"name": "{name}", "arguments": {arguments}}}\n</tool_call>'
+
+
+@dataclass(kw_only=True)
+class Scripted(Model):
+    script: list[str]
+    """The answers in turn; the last is repeated."""
+    chat_template: str = HERMES
+    context: int = 4096
+    piece_tokens: int = 5
+    prompts: list[str] = field(default_factory=list)
+    constraints: list = field(default_factory=list)
+
+    async def conversation(self, messages, variables):
+        messages = with_template_ids(messages, self.chat_template)
+        result = render(self.chat_template, {"add_generation_prompt": True, **variables, "messages": messages}, 10**6)
+        if "error" in result:
+            raise UsageError(result["error"])
+        self.prompts.append(result["text"])
+        return Prompt(tokens=tuple(self.tokenizer.encode(result["text"])))
+
+    def stream(self, prompt, *, constraint, **settings):
+        self.says = self.script[min(len(self.constraints), len(self.script) - 1)]
+        self.constraints.append(constraint)
+        if constraint and constraint.grammar:
+            tokens, constraint = tuple(self.says.encode()), replace(constraint, feature=constraints_feature())
+            ask = Ask(
+                serving="",
+                token="",
+                prompt=tokens,
+                given=len(tokens),
+                max_tokens=0,
+                sampling=Sampling(),
+                stop=self.ends,
+            )
+            vocabulary = Vocabulary(self.tokenizer.token_bytes(self.tokenizer.vocab), self.tokenizer.special)
+            mask = GrammarMatcher(vocabulary, replace(ask, constraint=constraint)).next_mask(0)
+            assert mask[self.end >> 3] >> (self.end & 7) & 1
+        return super().stream(prompt, **settings)

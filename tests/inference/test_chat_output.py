@@ -1,0 +1,141 @@
+"""Reasoning and tool calls: what templates write is parsed and matches the grammar, and what the grammar allows is parsed and valid."""
+
+import json
+import random
+import re
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall, reasoning_markers
+from dcnr.inference.chat.rendering import render
+from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, call_format, template_call, with_template_ids
+from dcnr.inference.constraints.grammar import grammar_of
+from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.protocol.messages import Ask, Constraint, Sampling
+from tests import small_qwen3
+from tests.schemas import validate
+from tests.tool_templates import HERMES, TEMPLATES, WEATHER
+
+THINK = ("<think>", "</think>")
+MARKERS = [*THINK, "<tool_call>", "</tool_call>", "[TOOL_CALLS]", "[ARGS]"]
+TOKENS = [*(bytes([byte]) for byte in range(256)), *map(str.encode, MARKERS), b"<|end|>"]
+END = len(TOKENS) - 1
+SCHEMAS = {"weather": WEATHER, "clock": {"type": "object", "additionalProperties": False}}
+CONTENT = {"type": "object", "properties": {"a": {"enum": ["<tool_call>", "</think>"]}}, "additionalProperties": False}
+OSLO = '{"city": "Oslo", "days": 2}'
+CALLS = OutputFormat(reasoning=THINK, calls=call_format(HERMES), tools=SCHEMAS)
+CALL = f'<tool_call>\n{{"name": "weather", "arguments": {OSLO}}}\n</tool_call>'
+
+
+def parsed(output, pieces):
+    parser = OutputParser(output)
+    parts = [*map(parser.push, pieces), parser.push("", last=True)]
+    return Parsed("".join(p.reasoning for p in parts), "".join(p.content for p in parts), parts[-1].calls)
+
+
+def matcher_of(output, special, given=()):
+    special = {END: "<|end|>"} | (dict(enumerate(MARKERS, 256)) if special else {})
+    constraint = Constraint(grammar=grammar_of(output, special), feature=constraints_feature())
+    ask = Ask(
+        serving="", token="", prompt=tuple(given), given=len(given), max_tokens=0, sampling=Sampling(), stop=(END,)
+    )
+    return GrammarMatcher(Vocabulary(TOKENS, special), replace(ask, constraint=constraint))
+
+
+def allowed(mask):
+    return np.flatnonzero(np.unpackbits(np.frombuffer(mask, np.uint8), bitorder="little")).tolist()
+
+
+def encoded(text):
+    parts = re.split(f"({'|'.join(map(re.escape, MARKERS))})", text)
+    return [token for part in parts for token in ([256 + MARKERS.index(part)] if part in MARKERS else part.encode())]
+
+
+def test_each_template_has_its_own_format():
+    assert {call_format(template) for template in TEMPLATES.values()} == set(CALL_FORMATS)
+    assert call_format(small_qwen3.TEMPLATE) is None
+    assert call_format(HERMES.replace('{"name": "', "<function=")) is None
+
+
+@pytest.mark.parametrize("special", [False, True])
+@pytest.mark.parametrize("family", TEMPLATES)
+def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(family, special):
+    template = TEMPLATES[family]
+    calls = [template_call("call_1", "weather", json.loads(OSLO)), template_call("call_2", "clock", {})]
+    messages = with_template_ids([{"role": "assistant", "content": "", "tool_calls": calls}], template)
+    text = render(template, {"messages": messages}, 999)["text"].split("assistant\n")[1].split("<|im_end|>")[0]
+    expected = (ToolCall("weather", OSLO), ToolCall("clock", "{}"))[: 1 if family == "llama" else 2]
+    for required in (False, True):
+        output = OutputFormat(reasoning=THINK, calls=call_format(template), tools=SCHEMAS, call_required=required)
+        assert parsed(output, text) == Parsed(calls=expected)
+        assert parsed(replace(output, parallel_calls=False), text).calls == expected[:1]
+        assert END in allowed(matcher_of(output, special, encoded(text)).next_mask(0))
+
+
+@pytest.mark.parametrize("special", [False, True])
+@pytest.mark.parametrize("reasoning", [None, THINK, ("", THINK[1])], ids=["plain", "may think", "thinks"])
+@pytest.mark.parametrize("calls", [*CALL_FORMATS, PLAIN_CALL], ids=lambda one: one.name)
+def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special):
+    draw = random.Random(0)
+    weights = {**dict.fromkeys(b' \n{["', 20), **dict.fromkeys(range(256, END), 20), END: 10}
+    base = OutputFormat(reasoning=reasoning, calls=calls, tools=SCHEMAS)
+    for output in (replace(base, call_required=True), replace(base, schema=CONTENT, parallel_calls=False), base):
+        seen = set()
+        for _ in range(25):
+            matcher, tokens = matcher_of(output, special), [0]
+            while tokens[-1] != END:
+                options = allowed(matcher.next_mask(tokens[-1]))
+                tokens += draw.choices(options, [weights.get(token, 0.2) for token in options])
+            kept = (
+                token
+                for token in tokens[1:-1]
+                if not special or token < 256 or TOKENS[token].decode() in output.markers
+            )
+            text = b"".join(TOKENS[token] for token in kept).decode()
+            found = parsed(output, text)
+            assert found == parsed(output, [text])
+            for call in found.calls:
+                validate(call.arguments, SCHEMAS[call.name])
+            if output.call_required:
+                assert (bool(found.calls), found.content) == (True, ""), text
+            elif output.schema and not found.calls:
+                validate(found.content, CONTENT)
+            elif calls.begin:
+                assert calls.begin not in found.content, text
+            assert output.parallel_calls or len(found.calls) <= 1
+            seen.add(bool(found.calls))
+        assert output.call_required or False in seen
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (" plain <think> text\n", Parsed(content=" plain <think> text\n")),
+        ("\n<think>\nHm, <tool_call>?\n</think>\n\nNo.", Parsed("Hm, <tool_call>?", "No.")),
+        ("<think>\nCut </thi", Parsed("Cut </thi")),
+        ("<thin", Parsed(content="<thin")),
+        (f"Let me see.\n{CALL}", Parsed(content="Let me see.", calls=(ToolCall("weather", OSLO),))),
+        (f"{CALL}\nDone.", Parsed(content="Done.", calls=(ToolCall("weather", OSLO),))),
+        ('<tool_call>{"arguments" : {"n": 1e999} , "name":"x"}', Parsed(calls=(ToolCall("x", '{"n": 1e999}'),))),
+        *(
+            (text, Parsed(content=text))
+            for text in (CALL[:-20], CALL.replace("2", "NaN"), "<tool_call>{}", "<tool_call>" + '{"a":' * 2000)
+        ),
+    ],
+    ids=lambda value: value[:20] if isinstance(value, str) else "",
+)
+def test_text_is_split_equally_however_it_arrives(text, expected):
+    assert parsed(CALLS, text) == parsed(CALLS, [text]) == expected
+
+
+def test_json_that_names_no_tool_is_content():
+    text = '{"name": "Ada", "parameters": {}}'
+    assert parsed(replace(CALLS, calls=call_format(TEMPLATES["llama"])), text) == Parsed(content=text)
+
+
+def test_the_end_of_the_prompt_says_whether_the_model_thinks():
+    ends = ("assistant\n", "<think>\n", "<think>\n\n</think>\n\n")
+    assert [reasoning_markers(HERMES, end) for end in ends] == [THINK, ("", THINK[1]), None]
+    assert reasoning_markers(TEMPLATES["llama"], ends[0]) is None

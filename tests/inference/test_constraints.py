@@ -1,0 +1,206 @@
+"""Grammars and logit bias in the engine: valid answers, equal tokens after a failover, audits, and refusals with their place."""
+
+import asyncio
+from dataclasses import replace
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.errors import UsageError
+from dcnr.inference.chat.output import OutputFormat
+from dcnr.inference.constraints import matcher
+from dcnr.inference.constraints.grammar import grammar_of
+from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.inference.constraints.sandbox import GrammarSandbox
+from dcnr.inference.constraints.schemas import prepared
+from dcnr.inference.decoder import Decoder
+from dcnr.inference.engine import Engine
+from dcnr.inference.model_runner import ModelRunner
+from dcnr.inference.validation import check
+from dcnr.model.analysis import analyse
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.protocol.messages import Ask, Constraint, Sampling
+from dcnr.trust.responses import ResponseReceipt, first_wrong
+from tests.inference.texts import weights_of
+from tests.schemas import validate, varied
+
+WORDS = [b'{"', b'":', b'",', b'"}', b"true", b" null", b"],", b"12", "ö".encode(), b'\\"', b"a" * 2000]
+TOKENS = [*(bytes([byte]) for byte in range(256)), *WORDS, b"<|end|>"]
+END = len(TOKENS) - 1
+VOCABULARY = Vocabulary(TOKENS, [END])
+DEFINITION = gpt(layers=1, dim=32, heads=2, vocab=len(TOKENS), context=400).definition()
+DECODER = Decoder(rewritten(analyse(DEFINITION), SERVING), weights_of(DEFINITION), slots=16)
+CLOSING = tuple((token, 3.0) for token in (*b'"]},', END))
+"""With this bias, a random model finishes most answers."""
+LIST = {"type": "array", "items": {"type": "string", "minLength": 9, "maxLength": 12}, "minItems": 8, "maxItems": 8}
+
+
+def grammar_for(schema):
+    return grammar_of(OutputFormat(schema=prepared(schema, "schema", LIMITS)), {})
+
+
+def asking(schema, seed=0, logit_bias=CLOSING, **sampling):
+    grammar = schema if isinstance(schema, str) else schema and grammar_for(schema)
+    constraint = Constraint(
+        grammar=grammar or "", logit_bias=logit_bias, tokenizer="0" * 64, feature=constraints_feature()
+    )
+    sampling = Sampling(seed=seed, **sampling)
+    return Ask(
+        serving="", token="", prompt=(1, 2), max_tokens=380, sampling=sampling, stop=(END,), constraint=constraint
+    )
+
+
+def run(asks, resample=0, kv_tokens=16 * 448):
+    """Each request's tokens, and the engine's failures."""
+    for slot in range(16):
+        DECODER.kv_cache.free(slot)
+    engine = Engine(slots=range(16), kv_tokens=kv_tokens, context=400, limits=LIMITS)
+    runner = ModelRunner(decoder=DECODER, kv_tokens=kv_tokens, vocabulary=len(TOKENS), prompt_vocabulary=len(TOKENS))
+    for number, ask in enumerate(asks):
+        check(ask, 400, len(TOKENS), LIMITS)
+        engine.add_request(
+            number, ask, resample, GrammarMatcher(VOCABULARY, ask, resample) if ask.constraint.grammar else None
+        )
+    found = [[] for _ in asks]
+    while engine.ready:
+        for number, part in engine.step(runner)[1]:
+            found[number] += part.tokens
+    return found, engine.failures
+
+
+def text_of(tokens):
+    return b"".join(TOKENS[token] for token in tokens[:-1]).decode()
+
+
+def test_every_finished_answer_to_200_schemas_validates():
+    schemas = varied(200)
+    settings = [{}, {"top_k": 20, "top_p": 0.9}, {"temperature": 2.0, "min_p": 0.01}, {"frequency_penalty": 0.1}]
+    answers, failures = run([asking(schema, seed, **settings[seed % 4]) for seed, schema in enumerate(schemas)])
+    finished = [(tokens, schema) for tokens, schema in zip(answers, schemas, strict=True) if tokens[-1] == END]
+    assert not failures
+    assert len(finished) >= 180
+    for tokens, schema in finished:
+        validate(text_of(tokens), schema)
+
+
+def test_an_answer_is_the_same_when_it_is_continued_or_preempted():
+    asks = [asking(LIST, seed) for seed in range(6)]
+    expected = run(asks)[0]
+    assert run(asks, kv_tokens=7 * 64)[0] == expected
+    for given in (1, 30, len(expected[0]) - 1):
+        continued = replace(asks[0], prompt=(*asks[0].prompt, *expected[0][:given]), given=given)
+        assert run([continued])[0] == [expected[0][given:]]
+    with pytest.raises(UsageError, match="cannot be constrained"):
+        run([replace(asks[0], prompt=(1, 2, ord("x")), given=1)])
+
+
+@pytest.mark.parametrize("schema", [LIST, None], ids=["grammar", "logit bias"])
+def test_an_audit_recomputes_the_constraint(schema):
+    ask = replace(asking(schema, logit_bias=CLOSING[:2]), max_tokens=60)
+    (tokens,), _ = run([ask])
+    ask = replace(ask, prompt=(*ask.prompt, *tokens[:7]), given=7)
+    honest = ResponseReceipt.from_bytes(ResponseReceipt.of(ask, "peer", "class", 0, tokens[7:]).to_bytes())
+
+    def audited(receipt):
+        (again,), failures = run([receipt.question], resample=len(receipt.tokens))
+        assert not failures
+        return first_wrong(receipt, replace(receipt, tokens=tuple(again)))
+
+    assert audited(honest) == -1
+    assert audited(replace(honest, constraint=Constraint())) >= 0
+    for forbidden in (0, END):
+        assert audited(replace(honest, tokens=(*honest.tokens[:20], forbidden, *honest.tokens[21:]))) == 20
+
+
+def test_logit_bias_bans_and_forces_tokens():
+    free, forced = (replace(asking(None, logit_bias=bias, temperature=0), max_tokens=9) for bias in ((), ((7, 100.0),)))
+    (usual, sevens), _ = run([free, forced])
+    assert sevens == [7] * 9 != usual
+    assert usual[0] not in run([asking(None, logit_bias=((usual[0], -100.0),), temperature=0)])[0][0]
+    for bias in (((999, 1.0),), ((1, float("nan")),), ((1, 1.0), (1, 2.0))):
+        with pytest.raises(UsageError, match="logit_bias"):
+            run([asking(None, logit_bias=bias)])
+
+
+def test_a_grammar_that_cannot_be_continued_only_ends_its_own_request():
+    (alone,), _ = run([asking(LIST)])
+    # Its second character would be the stop token.
+    (stuck, beside), failures = run([replace(asking('start: "xy"'), stop=(ord("y"),)), asking(LIST)])
+    assert (stuck, beside) == ([ord("x")], alone)
+    assert list(failures) == [0]
+    ask = asking(LIST)
+    with pytest.raises(UsageError, match=r"needs 'llguidance-0\.1'"):
+        run([replace(ask, constraint=replace(ask.constraint, feature="llguidance-0.1"))])
+
+
+def test_a_grammar_with_costly_masks_is_ended(monkeypatch):
+    monkeypatch.setattr(matcher, "time", SimpleNamespace(thread_time=count(step=0.105).__next__))
+    (tokens,), failures = run([asking(LIST)])
+    assert (len(tokens), failures) == (10, {0: "the grammar is too complex: it takes more than 10 ms per token"})
+
+
+def nested(depth):
+    return {"type": "array", "items": nested(depth - 1)} if depth else {}
+
+
+def exponential(count):
+    """A small schema whose intersection has 2**count alternatives."""
+    return {"allOf": [{"anyOf": [{"required": [f"a{n}"]}, {"required": [f"b{n}"]}]} for n in range(count)]}
+
+
+def chain(count):
+    definitions = {f"{n}": {"$ref": f"#/$defs/{n + 1}"} for n in range(count)}
+    return {"$ref": "#/$defs/0", "$defs": definitions | {f"{count}": {}}}
+
+
+FINE = {"oneOf": [{"type": "string"}, {"type": "null"}]}
+REFUSED = {
+    "keyword": (
+        {"properties": {"a": FINE, "b": {"items": {"uniqueItems": True}}}},
+        ".properties.b.items",
+        "uniqueItems",
+    ),
+    "definition": ({"$defs": {"a": {}, "b": {"format": "x"}}, "items": {"$ref": "#/$defs/b"}}, ".$defs.b", "format: x"),
+    "pattern": ({"anyOf": [FINE, {"pattern": "(?=a)"}]}, ".anyOf[1]", "look-around"),
+    "reference": ({"items": {"$ref": "#/$defs/none"}}, ".items", "does not exist"),
+    "lenient": ({"x-guidance": {"lenient": True}, "not": {}}, "", "not"),
+    "unsatisfiable": ({"type": "integer", "minimum": 3, "maximum": 2}, "", "Unsatisfiable"),
+    "circular": ({"$ref": "#"}, "", "no text matches it"),
+    "overlap": ({"items": {"oneOf": [{"type": "integer"}, {"type": "number"}]}}, ".items", "Use anyOf"),
+    "repeated keys": ({"items": {"minProperties": 2}}, ".items", "minProperties"),
+    "large integer": ({"items": {"enum": [2**53 + 1]}}, ".items", "2**53"),
+    "deep": (nested(25), ".items" * 20, "20 levels"),
+    "wide": ({"anyOf": [{}] * 6000}, ".anyOf[4999]", "5,000 subschemas"),
+    "large": ({"const": "a" * 300_000}, "", "bytes"),
+    "exponential": (exponential(40), "", ""),
+    "recursive": (chain(4900), "", ""),
+}
+
+
+async def checked(sandbox, schema):
+    await sandbox.check(grammar_for(schema), "format", {"schema": prepared(schema, "schema", LIMITS)})
+
+
+@pytest.mark.parametrize("case", REFUSED)
+async def test_a_schema_is_refused_with_the_place(case):
+    schema, place, reason = REFUSED[case]
+    with pytest.raises(UsageError) as caught:
+        await checked(GrammarSandbox(LIMITS, 1.0), schema)
+    assert caught.value.argument == f"schema{place}" or (not reason and caught.value.argument.startswith("schema"))
+    assert reason in str(caught.value)
+    assert len(str(caught.value)) < 500
+
+
+async def test_a_costly_schema_keeps_no_other_waiting():
+    sandbox = GrammarSandbox(LIMITS, 600.0)
+    slow = {f"schema {number}": exponential(9) for number in range(3000)}
+    costly = asyncio.create_task(sandbox.check("", "format", slow))
+    await checked(sandbox, LIST)
+    assert not costly.done()
+    costly.cancel()
+    await asyncio.wait({costly})
+    with pytest.raises(UsageError, match=r"schema \d+: it is too complex.* 0.2 s"):
+        await GrammarSandbox(LIMITS, 0.2).check("", "format", slow)
