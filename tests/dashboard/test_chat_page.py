@@ -55,9 +55,11 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
 
         await say("two", 2)
         assert prompt().endswith(f"assistant: {ANSWER}\nuser: two\n")
-        model.says = "again"
+        model.says, model.chat_template = "<think>pondering</think>again", "<think>"
         await page.get_by_role("button", name="Retry").click()
         await shows(page, "again")
+        await page.get_by_text("Reasoning").click()
+        await shows(page, "pondering")
         page.once("dialog", lambda dialog: dialog.accept())  # The second question will be deleted.
         await page.get_by_role("button", name="Edit").first.click()
         await page.get_by_label("Edit the message").fill("edited")

@@ -1,6 +1,7 @@
 """Grammars and logit bias in the engine: valid answers, equal tokens after a failover, audits, and refusals with their place."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
@@ -84,6 +85,26 @@ def test_every_finished_answer_to_200_schemas_validates():
     assert len(finished) >= 180
     for tokens, schema in finished:
         validate(text_of(tokens), schema)
+
+
+A, B = ({"type": "object", "properties": {name: {"type": "null"}}, "required": [name]} for name in "ab")
+
+
+@pytest.mark.parametrize(
+    ("schema", "takes_more"),
+    [
+        (A, False),
+        ({"anyOf": [A, {"type": "null"}]}, False),
+        (A | {"additionalProperties": True}, True),
+        (A | {"required": ["a", "b"]}, True),
+        ({"allOf": [A, B]}, True),
+        (A | {"$ref": "#/$defs/b", "$defs": {"b": B}}, True),
+    ],
+)
+def test_an_object_gets_only_its_listed_properties_unless_the_schema_needs_more(schema, takes_more):
+    text = tuple(b'{"a": null, "b": null}')
+    with nullcontext() if takes_more else pytest.raises(UsageError):
+        GrammarMatcher(VOCABULARY, replace(asking(schema), prompt=text, given=len(text)))
 
 
 def test_an_answer_is_the_same_when_it_is_continued_or_preempted():

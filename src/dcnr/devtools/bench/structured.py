@@ -29,7 +29,10 @@ _PERSON = {
 _PEOPLE = {"type": "object", "properties": _PERSON, "required": list(_PERSON), "additionalProperties": False}
 SCHEMA: Final = {"type": "array", "items": _PEOPLE, "minItems": 20}
 """No completion ends within :data:`TOKENS`, so that all have the same length."""
-SAMPLING: Final = {"greedy": {"temperature": 0}, "sampled": {"temperature": 0.7, "top_p": 0.9, "top_k": 40}}
+SAMPLING: Final[dict[str, dict[str, float]]] = {
+    "greedy": {"temperature": 0},
+    "sampled": {"temperature": 0.7, "top_p": 0.9, "top_k": 40},
+}
 _MESSAGES = [{"role": "user", "content": "List the members of a sailing club as JSON."}]
 
 

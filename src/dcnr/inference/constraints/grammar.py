@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import ARGUMENTS, CallFormat
-from dcnr.inference.constraints.schemas import Schema, json_rule
+from dcnr.inference.constraints.schemas import Schema, closed, json_rule
 
 _ANY = "/(?s:.*)/"
 
@@ -18,7 +18,7 @@ def grammar_of(output: OutputFormat, special: Mapping[int, str]) -> str:
     builder = _Builder({name: token for token, name in special.items() if name in output.markers})
     answers = []
     if output.schema is not None and not output.call_required:
-        builder.rules["content"] = json_rule(output.schema)
+        builder.rules["content"] = json_rule(closed(output.schema))
         answers.append("SPACE? content")
     if output.calls is not None:
         builder.add_calls(output, output.calls)
@@ -72,7 +72,8 @@ class _Builder:
     def add_calls(self, output: OutputFormat, calls: CallFormat) -> None:
         """Adds the rule ``calls``: all that follows the format's ``begin``."""
         alternatives = []
-        for number, (name, schema) in enumerate(output.tools.items()):
+        for number, (name, given) in enumerate(output.tools.items()):
+            schema = closed(given)
             self.rules[f"tool_{number}"] = json_rule(
                 _call_schema(name, schema, calls) if calls.arguments_key else schema
             )

@@ -20,6 +20,9 @@ _NESTED = frozenset(
 _DEFINITIONS = ("$defs", "definitions")
 _NAMED = frozenset({"properties", "patternProperties", *_DEFINITIONS})
 """Keywords whose value maps names to subschemas."""
+_ALTERNATIVES = frozenset({"$ref", "anyOf", "oneOf", "enum", "const"})
+_STRUCTURE = _NESTED | _ALTERNATIVES | {"properties", "required", "minProperties"}
+"""Keywords that describe the members of a value. One of :data:`_ALTERNATIVES` is intersected with the others beside it."""
 _DROPPED = frozenset({"title", "description", "examples", "default", "$comment", "x-guidance"})
 """Annotations, which would only enlarge the grammar, and llguidance's options, with which a schema could turn its own keywords off."""
 _EXACT_INTEGER_MOST = 2**53
@@ -97,6 +100,25 @@ def _has_inexact_integer(value: Any) -> bool:
     if isinstance(value, dict | list):
         return any(map(_has_inexact_integer, value.values() if isinstance(value, dict) else value))
     return isinstance(value, int) and abs(value) > _EXACT_INTEGER_MOST
+
+
+def closed(schema: Schema) -> Schema:
+    """Forbids unlisted properties in objects that list theirs and say nothing of others, because small models would invent them
+    without end. A schema that intersects subschemas stays as it is: each of them may list only some properties."""
+    intersections = []
+
+    def change(inner: Schema, path: Path) -> Schema:
+        alternatives = inner.keys() & _ALTERNATIVES
+        if inner.keys() & {"allOf", "patternProperties"} or (alternatives and len(inner.keys() & _STRUCTURE) > 1):
+            intersections.append(path)
+        listed, required = inner.get("properties"), inner.get("required", [])
+        if not (isinstance(listed, dict) and isinstance(required, list)) or "minProperties" in inner:
+            return inner
+        complete = listed and listed.keys() >= set(map(str, required))
+        return {**inner, "additionalProperties": inner.get("additionalProperties", False)} if complete else inner
+
+    result: Schema = transform(schema, change)
+    return schema if intersections else result
 
 
 def json_rule(schema: Schema) -> str:
