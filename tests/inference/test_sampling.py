@@ -177,3 +177,23 @@ def test_the_lowest_temperatures_take_the_most_probable_token():
 
 def test_a_token_that_the_model_cannot_write_is_impossible():
     assert logprobs(torch.zeros(1, 4), [6], 1, 4)[0].logprob == LOGPROB_LEAST
+
+
+@pytest.mark.parametrize("step", [1, 400], ids=["many", "few"])
+def test_a_mask_keeps_the_proportions_of_the_tokens_that_it_allows(step):
+    backend, allowed = Backend(target=None), np.zeros(4000, bool)
+    allowed[3::step] = True
+    logits = np.full((1, 4000), -30.0, np.float32)
+    logits[0, [0, 403, 1203]] = 9.0, np.log(3.0), 0.0
+    mask = np.packbits(allowed, bitorder="little").tobytes()
+
+    def sampled(logits, **settings):
+        query = TokenQuery(position=0, known=-1, logprobs=-1, sampling=Sampling(**settings), mask=mask)
+        return process_logits(logits, [query], 4000, backend)[0][0]
+
+    for settings in ({}, {"top_k": 50, "top_p": 0.99}):
+        tokens = [sampled(logits, seed=seed, **settings) for seed in range(400)]
+        assert set(tokens) == {403, 1203}
+        assert 270 < tokens.count(403) < 330
+    assert sampled(logits, temperature=0) == 403
+    assert allowed[sampled(np.where(allowed, -np.inf, logits).astype(np.float32))]

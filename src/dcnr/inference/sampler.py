@@ -29,6 +29,7 @@ _LINES: Final = 64
 """The vocabulary is searched as a table with this many lines: first for a column, then within that."""
 _MASK_TERMS: Final = np.where(np.arange(256)[:, None] >> np.arange(8) & 1, 0.0, -np.inf).astype(np.float32)
 """For each byte of a token mask, what is added to the logits of its eight tokens."""
+_FEW_TOKENS: Final = 1024
 _FINITE_LEAST: Final = float(np.finfo(np.float32).min)
 _DIGITS: Final = Context(prec=17)
 LOGPROB_LEAST: Final = -9999.0
@@ -67,24 +68,26 @@ def process_logits(logits: NDArray, queries: Sequence[TokenQuery], vocabulary: i
     """
     _expect_finite(logits.max(axis=1, initial=-np.inf))
     tokens = [query.known for query in queries]
-    drawn: dict[int, NDArray] = {}
+    drawn: dict[int, dict[int, NDArray]] = {}  # The rows to sample from, by their length and their index.
+    candidates: dict[int, NDArray] = {}
     for index, query in enumerate(queries):
         if query.known < 0:
             row = penalized(logits[index, :vocabulary], query)
             if query.mask:
-                row = _masked(row, query.mask)
+                row, ids = _masked(row, query.mask)
+                candidates |= {} if ids is None else {index: ids}
             tokens[index] = int(row.argmax())
-            if query.mask and row[tokens[index]] == -np.inf:  # The model rules out all that the grammar allows.
-                row = _masked(np.zeros_like(row), query.mask)
-                tokens[index] = int(row.argmax())
             _expect_finite(row[tokens[index]])
             if query.sampling.temperature > _GREEDY_TEMPERATURE and query.sampling.top_k != 1:
-                drawn[index] = row
-    factors = [1 / queries[index].sampling.temperature for index in drawn]
-    for (index, row), probabilities in zip(
-        drawn.items(), _softmax(list(drawn.values()), factors, backend), strict=True
-    ):
-        tokens[index] = _draw(row, probabilities, queries[index].sampling, queries[index].position)
+                drawn.setdefault(len(row), {})[index] = row
+    for rows in drawn.values():
+        factors = [1 / queries[index].sampling.temperature for index in rows]
+        for (index, row), probabilities in zip(
+            rows.items(), _softmax(list(rows.values()), factors, backend), strict=True
+        ):
+            tokens[index] = _draw(row, probabilities, queries[index].sampling, queries[index].position)
+    for index, ids in candidates.items():
+        tokens[index] = int(ids[tokens[index]])
     scores: list[TokenLogprobs | None] = [None] * len(queries)
     scored = [index for index, query in enumerate(queries) if query.logprobs >= 0]
     for index, probabilities in zip(
@@ -126,10 +129,20 @@ def penalized(logits: NDArray, query: TokenQuery) -> NDArray:
     return logits
 
 
-def _masked(logits: NDArray, mask: bytes) -> NDArray:
-    result: NDArray = _MASK_TERMS.take(np.frombuffer(mask, np.uint8), axis=0, mode="wrap").reshape(-1)[: len(logits)]
-    result += logits
-    return result
+def _masked(logits: NDArray, mask: bytes) -> tuple[NDArray, NDArray | None]:
+    """Returns the logits with minus infinity for the tokens that a mask rules out. If it allows few, as most of JSON's do, the result is a
+    short row of only these, together with their ids."""
+    packed, ids = np.frombuffer(mask, np.uint8), None
+    if np.count_nonzero(packed) <= _FEW_TOKENS // 8:
+        used = np.flatnonzero(packed)
+        ids = (8 * used[:, None] + np.arange(8))[_MASK_TERMS[packed[used]] == 0]
+        terms = np.full(_FEW_TOKENS, -np.inf, np.float32)
+        terms[: len(ids)], logits = 0.0, logits[np.resize(ids, _FEW_TOKENS)]
+    else:
+        terms = _MASK_TERMS.take(packed, axis=0, mode="wrap").reshape(-1)[: len(logits)]
+    row = logits + terms
+    # The model may rule out all that the grammar allows.
+    return row if row.max() > -np.inf else terms, ids
 
 
 def _softmax(rows: Sequence[NDArray], factors: Sequence[float], backend: Backend) -> NDArray:

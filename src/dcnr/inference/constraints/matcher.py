@@ -24,6 +24,11 @@ _NO_FORCING = '\n%llguidance {"no_forcing": true}\n'
 """The model chooses the tokens also of text that the grammar dictates, so that masks only need the bytes of each token."""
 _PARSER_LIMITS = LLParserLimits(verbose_errors=False)
 """llguidance's default limits, which bound the work for one mask to milliseconds. They count operations, not time."""
+_SLICES = [
+    r"[\x20\x0A\x0D\x09]+",
+    *(r'[^"\\\x00-\x1F\x7F]' + count for count in ("{1,3}", "{1,5}", "{1,7}", "{1,10}", "{1,30}", "+")),
+]
+"""Classes of tokens that llguidance allows at once, which changes no mask. More lengths than its default speed up ``maxLength``."""
 _TOKEN_BYTES_MOST = 1000
 """Longer tokens are never allowed, because llguidance's trie cannot hold them."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
@@ -58,7 +63,7 @@ class Vocabulary:
     def __init__(self, tokens: Sequence[bytes], special: Collection[int]) -> None:
         """``tokens``: the bytes of each token that can be sampled. ``special``: the ids of those that are not text."""
         self.size = len(tokens)
-        self.inner = LLTokenizer(cast(Any, _TokenTable(tokens, special)))
+        self.inner = LLTokenizer(cast(Any, _TokenTable(tokens, special)), slices=_SLICES)
 
 
 class _TokenTable:
