@@ -375,7 +375,7 @@ class Limits:
     replica_grammar_cpu_s: float = 10.0
     """CPU time in which a PNode must compile a grammar. It may be much slower than the gateway that has accepted it."""
     mask_cpu_s: float = 0.01
-    """Average CPU time of a completion's token masks, for which its batch waits, beyond ``grammar_cpu_s`` in all. Usual ones take 0.1 ms."""
+    """Average CPU time that a token mask may take if a decode step is shorter, beyond ``grammar_cpu_s`` in all. Usual ones take 0.1 ms."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
     stream_interval_s: float = 0.05

@@ -22,7 +22,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import NOT_SERVING
+from dcnr.protocol.inference import CONSTRAINTS, NOT_SERVING
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
@@ -530,6 +530,20 @@ async def test_the_answers_of_an_accused_pnode_go_on_elsewhere_at_once() -> None
                     network.tell(replica("a"), distrusted=("liar",))
                     await news()
     assert [peer for _, peer in found] == ["liar"] * 5 + ["a"] * 25
+
+
+async def test_a_constraint_is_only_sent_to_replicas_with_the_same_token_masks() -> None:
+    other, same = (
+        replica("other", tokens_per_s=99.0, features=("llguidance-0",)),
+        replica("same", features=(CONSTRAINTS,)),
+    )
+    network, constraint = Network(other, same), m.Constraint(grammar='start: "a"')
+    async with network.client() as client, client.answers("it") as answers:
+        await ask(answers, constraint=constraint)
+    assert [(name, question.constraint.feature) for name, question in network.questions] == [("same", CONSTRAINTS)]
+    async with Network(other).client() as client, client.answers("it") as answers:
+        with pytest.raises(UsageError, match=r"structured output .* too old"):
+            await ask(answers, constraint=constraint)
 
 
 async def test_min_tokens_is_only_sent_to_replicas_that_follow_it() -> None:

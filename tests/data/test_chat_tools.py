@@ -90,6 +90,18 @@ async def test_every_form_is_trained_after_the_prompts_of_serving(name, template
     ]
 
 
+def test_reasoning_and_calls_in_place_of_an_answer_are_trained_as_the_model_writes_them(tmp_path):
+    records = (
+        {"messages": [QUESTION, ANSWER | {"reasoning": "Hm."}]},
+        {"query": "Rain?", "answers": json.dumps(CALLS[:1]), "tools": json.dumps(FUNCTIONS)},
+    )
+    found = examples(saved(tmp_path / "a.jsonl", lines(*records)), HERMES)
+    assert [tokenizer().decode(one.tokens[slice(*next(one.answers()))]) for one in found] == [
+        "<think>\nHm.\n</think>\n\nYes.<|end|>",
+        call("weather", '{"days": 2}') + "<|end|>",
+    ]
+
+
 def test_calls_are_refused_where_they_would_be_lost(tmp_path):
     with pytest.raises(InvalidData, match="line 1: found tools, but the model's chat template has none"):
         examples(saved(tmp_path / "a.jsonl", FILES["openai.jsonl"]), small_qwen3.TEMPLATE)

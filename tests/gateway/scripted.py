@@ -6,7 +6,7 @@ from dcnr.errors import UsageError
 from dcnr.gateway.ports import Prompt
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import with_template_ids
-from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.protocol.inference import Ask, Sampling
 from tests.gateway.serving import Model
 from tests.tool_templates import HERMES
@@ -49,6 +49,8 @@ class Scripted(Model):
                 stop=self.ends,
             )
             vocabulary = Vocabulary(self.tokenizer.token_bytes(self.tokenizer.vocab), self.tokenizer.special)
-            mask = GrammarMatcher(vocabulary, replace(ask, constraint=constraint)).next_mask(0)
+            mask = GrammarMatcher(
+                Grammar(vocabulary, constraint.grammar), replace(ask, constraint=constraint)
+            ).next_mask(0)
             assert mask[self.end >> 3] >> (self.end & 7) & 1
         return super().stream(prompt, **settings)

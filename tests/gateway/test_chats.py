@@ -133,7 +133,7 @@ TOOL = {"type": "function", "function": {"name": "f"}}
 @pytest.mark.parametrize(
     ("field", "value", "message"),
     [
-        ("functions", [TOOL], "functions: this gateway does not support it. Leave it out"),
+        ("functions", [TOOL], "functions: this gateway does not support it. Use tools"),
         ("response_format", "json", 'response_format: expected an object, found "json"'),
         ("temperature", "hot", 'temperature: expected a number from 0 to 100, found "hot"'),
         ("temperature", True, "temperature: expected a number from 0 to 100, found true"),

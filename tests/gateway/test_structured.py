@@ -8,7 +8,7 @@ from dcnr.errors import Unavailable
 from tests import small_qwen3
 from tests.gateway.scripted import Scripted, call
 from tests.gateway.serving import asked, events, post
-from tests.tool_templates import MISTRAL_LIST, TOOLS, WEATHER
+from tests.tool_templates import LLAMA, MISTRAL_LIST, TOOLS, WEATHER
 
 CHAT, RESPONSES = "/v1/chat/completions", "/v1/responses"
 HELLO = [{"role": "user", "content": "Hi"}]
@@ -16,6 +16,11 @@ OSLO = '{"city": "Oslo", "days": 2}'
 TWO_CALLS = f"<think>\nHm.\n</think>\n\nOne moment.\n{call('weather', OSLO)}\n{call('clock', '{}')}"
 FLAT_TOOLS = [{"type": "function", **tool["function"]} for tool in TOOLS]
 FORMAT = {"type": "json_schema", "json_schema": {"name": "weather", "schema": WEATHER}}
+DRAFT_7 = {
+    "$schema": "http://json-schema.org/draft-07/schema#",
+    "$ref": "#/definitions/A",
+    "definitions": {"A": {"properties": {"a": {"type": "null"}}}},
+}
 
 
 def functions(message):
@@ -74,6 +79,16 @@ async def test_reasoning_content_and_calls_are_apart_whole_and_streamed():
             call("clock", "{}"),
             call("weather", OSLO),
         ),
+        (
+            {"tools": TOOLS, "tool_choice": {"type": "allowed_tools", "mode": "auto", "tools": TOOLS[1:]}},
+            "Hello",
+            call("weather", OSLO),
+        ),
+        (
+            {"tools": [{"name": "f", "parameters": DRAFT_7}], "tool_choice": "required"},
+            call("f", '{"a": null}'),
+            call("f", '{"a": 1}'),
+        ),
         ({"tools": [FLAT_TOOLS[0] | {"strict": True}]}, "Hello", f"So: {call('weather', '{}')}"),
     ],
 )
@@ -107,6 +122,14 @@ async def test_a_model_without_tools_can_only_be_forced_to_call_one():
     assert (message["content"], functions(message)) == (None, [("weather", OSLO)])
 
 
+async def test_plain_json_calls_need_a_response_format_that_cannot_resemble_them():
+    async with asked(Scripted(script=[OSLO], chat_template=LLAMA)) as session:
+        for response_format, status in ((FORMAT, 200), ({"type": "json_object"}, 400)):
+            assert (await post(session, CHAT, messages=HELLO, tools=TOOLS, response_format=response_format))[
+                0
+            ] == status
+
+
 async def test_both_apis_make_the_same_prompt_of_calls_and_results():
     made = {"id": "call_abc", "type": "function", "function": {"name": "weather", "arguments": OSLO}}
     messages = [
@@ -121,6 +144,7 @@ async def test_both_apis_make_the_same_prompt_of_calls_and_results():
         {"type": "message", "role": "assistant", "content": [{"type": "output_text", "text": "Wait."}]},
         *[{"type": "function_call", "call_id": "call_abc", **made["function"]}] * 2,
         {"type": "function_call_output", "call_id": "call_abc", "output": "rain"},
+        {"type": "reasoning", "summary": []},
     ]
     for model in (Scripted(script=["Rain."], chat_template=MISTRAL_LIST), Scripted(script=["Rain."])):
         async with asked(model) as session:
@@ -166,6 +190,8 @@ BAD_CALL = {"role": "assistant", "tool_calls": [{"function": {"name": "f", "argu
         ),
         (CHAT, "response_format.json_schema.schema", {"response_format": FORMAT | {"json_schema": {"name": "a"}}}),
         (CHAT, "response_format.type", {"response_format": {"type": "xml"}}),
+        (CHAT, "response_format.schema", {"response_format": {"type": "json_schema", "schema": False}}),
+        (CHAT, "continue_final_message", {"response_format": FORMAT, "continue_final_message": True}),
         (CHAT, "stop", {"response_format": FORMAT, "stop": "}"}),
         (CHAT, "ignore_eos", {"tools": TOOLS, "tool_choice": "required", "ignore_eos": True}),
         (CHAT, "tool_choice", {"tool_choice": "required"}),

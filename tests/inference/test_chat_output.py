@@ -12,7 +12,7 @@ from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolC
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, call_format, template_call, with_template_ids
 from dcnr.inference.constraints.grammar import grammar_of
-from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from tests import small_qwen3
 from tests.schemas import validate
@@ -41,7 +41,7 @@ def matcher_of(output, special, given=()):
     ask = Ask(
         serving="", token="", prompt=tuple(given), given=len(given), max_tokens=0, sampling=Sampling(), stop=(END,)
     )
-    return GrammarMatcher(Vocabulary(TOKENS, special), replace(ask, constraint=constraint))
+    return GrammarMatcher(Grammar(Vocabulary(TOKENS, special), constraint.grammar), replace(ask, constraint=constraint))
 
 
 def allowed(mask):
@@ -117,8 +117,13 @@ def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special
         ("<think>\nCut </thi", Parsed("Cut </thi")),
         ("<thin", Parsed(content="<thin")),
         (f"Let me see.\n{CALL}", Parsed(content="Let me see.", calls=(ToolCall("weather", OSLO),))),
+        ('<tool_call>{"name": "clock"}</tool_call>', Parsed(calls=(ToolCall("clock", "{}"),))),
+        (f"So:\n{CALL.replace('weather', 'rm')}", Parsed(content=f"So:\n{CALL.replace('weather', 'rm')}")),
         (f"{CALL}\nDone.", Parsed(content="Done.", calls=(ToolCall("weather", OSLO),))),
-        ('<tool_call>{"arguments" : {"n": 1e999} , "name":"x"}', Parsed(calls=(ToolCall("x", '{"n": 1e999}'),))),
+        (
+            '<tool_call>{"arguments" : {"n": 1e999} , "name":"clock"}',
+            Parsed(calls=(ToolCall("clock", '{"n": 1e999}'),)),
+        ),
         *(
             (text, Parsed(content=text))
             for text in (CALL[:-20], CALL.replace("2", "NaN"), "<tool_call>{}", "<tool_call>" + '{"a":' * 2000)

@@ -1,7 +1,7 @@
 """Grammars and logit bias in the engine: valid answers, equal tokens after a failover, audits, and refusals with their place."""
 
 import asyncio
-from contextlib import nullcontext
+from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
@@ -13,7 +13,7 @@ from dcnr.errors import UsageError
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.constraints import matcher
 from dcnr.inference.constraints.grammar import grammar_of
-from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.constraints.schemas import prepared
 from dcnr.inference.decoder import Decoder
@@ -23,6 +23,7 @@ from dcnr.inference.validation import check
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt
+from dcnr.protocol.inference import CONSTRAINTS
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from dcnr.trust.responses import ResponseReceipt, first_wrong
 from tests.inference.texts import weights_of
@@ -54,6 +55,20 @@ def asking(schema, seed=0, logit_bias=CLOSING, **sampling):
     )
 
 
+def matcher_of(ask, resample=0):
+    return GrammarMatcher(Grammar(VOCABULARY, ask.constraint.grammar), ask, resample)
+
+
+def accepts(schema, text):
+    tokens = tuple(text.encode())
+    with suppress(UsageError):
+        return bool(
+            matcher_of(replace(asking(schema), prompt=tokens, given=len(tokens))).next_mask(0)[END >> 3] >> (END & 7)
+            & 1
+        )
+    return False
+
+
 def run(asks, resample=0, kv_tokens=16 * 448):
     """Each request's tokens, and the engine's failures."""
     for slot in range(16):
@@ -62,9 +77,7 @@ def run(asks, resample=0, kv_tokens=16 * 448):
     runner = ModelRunner(decoder=DECODER, kv_tokens=kv_tokens, vocabulary=len(TOKENS), prompt_vocabulary=len(TOKENS))
     for number, ask in enumerate(asks):
         check(ask, 400, len(TOKENS), LIMITS)
-        engine.add_request(
-            number, ask, resample, GrammarMatcher(VOCABULARY, ask, resample) if ask.constraint.grammar else None
-        )
+        engine.add_request(number, ask, resample, matcher_of(ask, resample) if ask.constraint.grammar else None)
     found = [[] for _ in asks]
     while engine.ready:
         for number, part in engine.step(runner)[1]:
@@ -94,6 +107,7 @@ A, B = ({"type": "object", "properties": {name: {"type": "null"}}, "required": [
     ("schema", "takes_more"),
     [
         (A, False),
+        ({"properties": {}, "uniqueItems": False, "format": "path"}, False),
         ({"anyOf": [A, {"type": "null"}]}, False),
         (A | {"additionalProperties": True}, True),
         (A | {"required": ["a", "b"]}, True),
@@ -102,9 +116,24 @@ A, B = ({"type": "object", "properties": {name: {"type": "null"}}, "required": [
     ],
 )
 def test_an_object_gets_only_its_listed_properties_unless_the_schema_needs_more(schema, takes_more):
-    text = tuple(b'{"a": null, "b": null}')
-    with nullcontext() if takes_more else pytest.raises(UsageError):
-        GrammarMatcher(VOCABULARY, replace(asking(schema), prompt=text, given=len(text)))
+    assert accepts(schema, '{"a": null, "b": null}') == takes_more
+
+
+@pytest.mark.parametrize(
+    ("schema", "valid", "invalid"),
+    [
+        (A | {"additionalProperties": {"type": "string"}}, '{"a":null,"b":"x"}', r'{"a":null,"\u0061":"x"}'),
+        ({"patternProperties": {"^.*$": {"type": "integer"}}}, '{"é":1}', r'{"\u00e9":"x"}'),
+        ({"type": "integer", "maximum": 2**60 + 129}, "12", str(2**60 + 200)),
+        ({"enum": ["a\tb"]}, r'"a\tb"', '"a\tb"'),
+    ],
+)
+def test_other_spellings_do_not_escape_a_schema(schema, valid, invalid):
+    assert (accepts(schema, valid), accepts(schema, invalid)) == (True, False)
+
+
+def test_the_installed_llguidance_is_the_one_that_clients_ask_for():
+    assert constraints_feature() == CONSTRAINTS
 
 
 def test_an_answer_is_the_same_when_it_is_continued_or_preempted():
@@ -114,8 +143,7 @@ def test_an_answer_is_the_same_when_it_is_continued_or_preempted():
     for given in (1, 30, len(expected[0]) - 1):
         continued = replace(asks[0], prompt=(*asks[0].prompt, *expected[0][:given]), given=given)
         assert run([continued])[0] == [expected[0][given:]]
-    with pytest.raises(UsageError, match="cannot be constrained"):
-        run([replace(asks[0], prompt=(1, 2, ord("x")), given=1)])
+    assert "cannot be constrained" in run([replace(asks[0], prompt=(1, 2, ord("x")), given=1)])[1][0]
 
 
 @pytest.mark.parametrize("schema", [LIST, None], ids=["grammar", "logit bias"])
@@ -186,7 +214,9 @@ REFUSED = {
     ),
     "definition": ({"$defs": {"a": {}, "b": {"format": "x"}}, "items": {"$ref": "#/$defs/b"}}, ".$defs.b", "format: x"),
     "pattern": ({"anyOf": [FINE, {"pattern": "(?=a)"}]}, ".anyOf[1]", "look-around"),
-    "reference": ({"items": {"$ref": "#/$defs/none"}}, ".items", "does not exist"),
+    "reference": ({"items": {"$ref": "#/$defs/none"}}, ".items", "$ref must point"),
+    "unchecked target": ({"components": {"a": {}}, "items": {"$ref": "#/components/a"}}, ".items", "$ref must point"),
+    "large bound": ({"minimum": 2**53 + 1}, "", "2**53"),
     "lenient": ({"x-guidance": {"lenient": True}, "not": {}}, "", "not"),
     "unsatisfiable": ({"type": "integer", "minimum": 3, "maximum": 2}, "", "Unsatisfiable"),
     "circular": ({"$ref": "#"}, "", "no text matches it"),
@@ -216,12 +246,14 @@ async def test_a_schema_is_refused_with_the_place(case):
 
 
 async def test_a_costly_schema_keeps_no_other_waiting():
-    sandbox = GrammarSandbox(LIMITS, 600.0)
-    slow = {f"schema {number}": exponential(9) for number in range(3000)}
-    costly = asyncio.create_task(sandbox.check("", "format", slow))
+    sandbox = GrammarSandbox(replace(LIMITS, request_timeout_s=600.0), 2.0)
+    slow = {f"schema {number}": exponential(8) for number in range(1000)}
+    costly = [asyncio.create_task(sandbox.check(f"{number}", "format", slow)) for number in range(8)]
+    await asyncio.sleep(0)
     await checked(sandbox, LIST)
-    assert not costly.done()
-    costly.cancel()
-    await asyncio.wait({costly})
+    assert sum(task.done() for task in costly) < 4, "in one queue, five would have ended before"
+    for task in costly:
+        task.cancel()
+    await asyncio.gather(*costly, return_exceptions=True)
     with pytest.raises(UsageError, match=r"schema \d+: it is too complex.* 0.2 s"):
         await GrammarSandbox(LIMITS, 0.2).check("", "format", slow)

@@ -186,6 +186,9 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     constrained = replace(questions[0], stop=(0,), constraint=DIGITS)
     digits = await answer(servings, constrained)
     assert re.fullmatch(rb"\d{9}\0", bytes(digits))
+    assert (
+        await asyncio.gather(*(answer(servings, constrained) for _ in range(3 * LIMITS.max_num_seqs))) == [digits] * 48
+    )
     for changes, reason in (
         ({"grammar": "start: x"}, "unknown name"),
         ({"grammar": 'start: "1z"'}, "no text matches it"),

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,6 +15,10 @@ from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.parsing import parse_listen
 from dcnr.cli.show.output import command, say, warn
+from dcnr.errors import AddressInUse, UsageError
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
 
 
 @command
@@ -47,22 +52,43 @@ def serve(
     from dcnr.roles.gateway import run_gateway
     from dcnr.roles.web import listening, reachable_url
 
-    with listening(listen):  # A port that is taken is reported before a download.
-        pass
+    is_folder = bool(name) and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json"))
+    if not is_folder and (name.startswith((".", "/", "~")) or name.lower().endswith(".gguf")):
+        raise UsageError(
+            f"{name}: expected a folder with a Hugging Face model and its config.json, or the name of a model"
+        )
+    try:
+        with listening(listen):  # A port that is taken is reported before a download.
+            pass
+    except AddressInUse as error:
+        raise AddressInUse(f"{error}. Choose another --port") from error
     with running_network(network, "this model") as address:
         with connect(address) as net:
-            if name and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json")):
-                target = from_source(net, Path(name), yes=yes).release.name
-            else:
-                target = with_hub(net, name or default_model(net), yes, CONTEXT)
-        warn(f"loading {target}")
+            target = (
+                _imported(net, Path(name), yes)
+                if is_folder
+                else with_hub(net, name or default_model(net), yes, CONTEXT)
+            )
+        warn(f"loading {target} on the network at {address}")
         run_gateway(
             network=address,
             listen=listen,
-            home=state / "serve" / str(port),
+            home=state / "serve" / f"{host}-{port or os.getpid()}",
             keys=keys,
             precision=serve_precision,
             model=target,
             warn=warn,
             ready=lambda at: say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)"),
         )
+
+
+def _imported(net: Client, folder: Path, yes: bool) -> str:
+    """Imports a model's folder, unless it is there already. Returns the name of its release."""
+    try:
+        return from_source(net, folder, yes=yes).release.name
+    except UsageError as error:
+        if not str(error).startswith("name: "):
+            raise
+        raise UsageError(
+            f"{folder} cannot be imported under the folder's name ({error}). A release never changes: after an edit, rename the folder"
+        ) from error

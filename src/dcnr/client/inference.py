@@ -159,7 +159,7 @@ class Answers:
                 prompt_logprobs=prompt_logprobs,
                 min_tokens=min_tokens if stop else 0,
                 cache_salt=cache_salt,
-                constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
+                constraint=constraint and replace(constraint, tokenizer=model.tokenizer, feature=CONSTRAINTS),
             )
             completion = _Completion(request=request, tokenizer=model.tokenizer)
             while not completion.finish:
@@ -278,7 +278,7 @@ class Answers:
                 ("min_tokens", request.min_tokens, MIN_TOKENS),
                 ("structured output or logit_bias", request.constraint, CONSTRAINTS),
             ):
-                if used and ready and not (ready := [replica for replica in ready if _feature(replica, feature)]):
+                if used and ready and not (ready := [replica for replica in ready if feature in replica.features]):
                     raise NotInThisVersion(
                         f"{name}: the orchestrator or the PNodes that serve this model are too old for it",
                         argument=name if name.isidentifier() else "",
@@ -334,11 +334,6 @@ class Answers:
             self._replicas.avoid(replica.peer)
 
 
-def _feature(replica: m.Replica, prefix: str) -> str:
-    """The replica's feature that begins with ``prefix``; '' = it has none."""
-    return next((name for name in replica.features if name.startswith(prefix)), "")
-
-
 def _identity(replica: m.Replica) -> tuple[PeerId, str]:
     """Identify a replica by PNode and weights. Its token changes whenever the only client of a model follows it anew."""
     return replica.peer, replica.serving
@@ -380,10 +375,8 @@ class _Completion:
         fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *replica.serving_class.split("+")))
         self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
         max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
-        constraint = self.request.constraint
         return replace(
             self.request,
-            constraint=constraint and replace(constraint, feature=_feature(replica, CONSTRAINTS)),
             max_tokens=max_tokens,
             min_tokens=self.request.min_tokens
             if max_tokens == self.request.max_tokens

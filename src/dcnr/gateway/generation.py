@@ -19,7 +19,6 @@ from dcnr.gateway.structured import Structure, read_logit_bias, read_structure
 from dcnr.gateway.text_stream import CompletionParams
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.chat.output import reasoning_markers
-from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.detokenizer import begins_text, decoded
 from dcnr.inference.sampling_defaults import own_sampling
@@ -30,8 +29,15 @@ from dcnr.session.release import CURRENT
 _SEED_MOST = 2**63 - 1
 _PROMPT_END_TOKENS = 32
 """Number of a prompt's last tokens in which a chat template may begin or end reasoning."""
-_ENDING_FIELDS = ("stop", "stop_token_ids", "ignore_eos", "min_tokens", "include_stop_str_in_output")
-"""The fields that change where a completion ends. A constrained one that ended elsewhere than its grammar would not be valid."""
+_ENDING_FIELDS = (
+    "stop",
+    "stop_token_ids",
+    "ignore_eos",
+    "min_tokens",
+    "include_stop_str_in_output",
+    "continue_final_message",
+)
+"""The fields that change where a message begins or ends. A constrained one is only valid as a whole."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,7 +133,7 @@ async def read_generation(
             f"{len(prompts)} prompts with {count} completions each: one request has at most {limits.http_answers} completions"
         )
     sampling, seed = _read_sampling(fields, model.generation)
-    stops = (*_read_stop(fields, limits), *(chat.stop if chat and not structure.schemas else ()))
+    stops = (*_read_stop(fields, limits), *(chat.stop if chat and not structure.grammar else ()))
     stop_tokens = _read_stop_tokens(fields, limits, model)
     length = _read_length(fields, limits.default_max_tokens if max_tokens is None else max_tokens, limits)
     min_tokens = fields.integer("min_tokens", 0, 0, length)
@@ -169,14 +175,15 @@ async def read_generation(
 async def _read_constraint(
     gateway: Gateway, fields: Fields, model: TextModel, structure: Structure
 ) -> Constraint | None:
-    logit_bias, grammar = read_logit_bias(fields, model, gateway.limits), ""
-    if structure.schemas:
+    logit_bias, grammar = read_logit_bias(fields, model, gateway.limits), structure.grammar
+    if grammar:
         field = "tools" if structure.output.calls else next(iter(structure.schemas))
         if name := next(filter(fields.get, _ENDING_FIELDS), None):
-            raise fields.refused(name, "it cannot be combined with a response format, or with forced or strict tools")
+            raise fields.refused(
+                name, "it cannot be combined with a response format, or with forced, strict or restricted tools"
+            )
         if not model.ends:
             raise fields.refused(field, "this model has no end token, with which a constrained completion ends")
-        grammar = grammar_of(structure.output, model.tokenizer.special)
         await gateway.grammars.check(grammar, field, structure.schemas)
     return Constraint(grammar=grammar, logit_bias=logit_bias) if grammar or logit_bias else None
 

@@ -10,6 +10,7 @@ from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields, parsed_json
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.structured import read_tool_name, template_tools
+from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.inference.chat.tools import reads_tools, template_call, writes_calls
 
 Message = dict[str, Any]
@@ -18,8 +19,6 @@ Message = dict[str, Any]
 _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant", "tool": "tool"}
 """Maps the roles of the API to those of chat templates."""
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text")
-_REASONING_KEYS = ("reasoning_content", "thinking")
-"""The keys under which chat templates read a message's reasoning."""
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
 _TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
@@ -46,6 +45,8 @@ async def read_conversation(
         messages = []
         for item in fields.objects(name, len(given)):
             _add_item(messages, item, model.chat_template)
+    if name == "input":  # Reasoning that was cut off has no message.
+        messages = [one for one in messages if one["content"] or "tool_calls" in one or REASONING_KEYS[0] not in one]
     if name == "input" and (instructions := fields.text("instructions")):
         messages.insert(0, {"role": "system", "content": instructions})
     variables = _read_variables(fields, model.chat_template)
@@ -90,7 +91,7 @@ def _add_item(messages: list[Message], item: Fields, template: str) -> None:
     last = messages[-1] if messages and messages[-1]["role"] == "assistant" else {}
     if kind == "reasoning":
         messages.append(
-            {"role": "assistant", "content": "", **dict.fromkeys(_REASONING_KEYS, _read_text(item, "content"))}
+            {"role": "assistant", "content": "", **dict.fromkeys(REASONING_KEYS, _read_text(item, "content"))}
         )
         return
     if kind == "function_call":
@@ -112,9 +113,7 @@ def _add_item(messages: list[Message], item: Fields, template: str) -> None:
         )
     if last and kind == "function_call":
         last.setdefault("tool_calls", []).extend(message["tool_calls"])
-    elif (
-        message["role"] == "assistant" and _REASONING_KEYS[0] in last and not (last["content"] or "tool_calls" in last)
-    ):
+    elif message["role"] == "assistant" and REASONING_KEYS[0] in last and not (last["content"] or "tool_calls" in last):
         last |= message
     else:
         messages.append(message)
@@ -130,7 +129,7 @@ def _read_message(fields: Fields) -> Message:
         raise fields.refused("audio", "this gateway only reads text")
     optional = {
         "name": fields.text("name"),
-        **dict.fromkeys(_REASONING_KEYS, fields.text("reasoning_content") or fields.text("reasoning")),
+        **dict.fromkeys(REASONING_KEYS, fields.text("reasoning_content") or fields.text("reasoning")),
         "tool_calls": [_read_call(call, call.fields("function"), "id") for call in fields.objects("tool_calls")],
     }
     message = {"role": _ROLES[role], "content": _read_text(fields, "content")}

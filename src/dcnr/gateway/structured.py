@@ -7,16 +7,26 @@ Both forms are read everywhere.
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from dcnr.config import Limits
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import TextModel
 from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.chat.tools import CALL_FORMATS, NAME, PLAIN_CALL, call_format, reads_tools, template_tool
-from dcnr.inference.constraints.schemas import Schema, prepared
+from dcnr.inference.chat.tools import (
+    CALL_FORMATS,
+    NAME,
+    PLAIN_CALL,
+    CallFormat,
+    call_format,
+    reads_tools,
+    template_tool,
+)
+from dcnr.inference.constraints.grammar import grammar_of
+from dcnr.inference.constraints.schemas import Schema, closed, prepared
 from dcnr.protocol.inference import LOGIT_BIAS_MOST
 
 _OBJECT: Schema = {"type": "object"}
@@ -28,7 +38,9 @@ class Structure:
 
     output: OutputFormat = field(default_factory=OutputFormat)
     schemas: Mapping[str, Schema] = field(default_factory=dict)
-    """The schemas to enforce, by their fields in the request. Without any, sampling is not constrained."""
+    """The schemas to enforce, by their fields in the request."""
+    grammar: str = ""
+    """'' = sampling is not constrained."""
 
 
 def _details(fields: Fields, kind: str) -> Fields:
@@ -97,8 +109,8 @@ def _read_format(fields: Fields, limits: Limits) -> dict[str, Schema]:
     if kind != "json_schema":
         return {} if kind == "text" else {fields.path("type"): _OBJECT}
     details = _details(fields, kind)
-    if details.get("schema") is None:
-        raise details.wrong("schema", "a JSON schema")
+    if not isinstance(details.get("schema"), dict):
+        raise details.wrong("schema", "a JSON schema as an object")
     return {
         details.path("schema"): prepared(details.mapping("schema", "a JSON schema"), details.path("schema"), limits)
     }
@@ -126,11 +138,37 @@ def _read_structure(
 ) -> Structure:
     schemas = _read_format(response_format, limits)
     content = next(iter(schemas.values()), None)
-    mode, functions = _read_choice(fields, _functions(fields, limits), limits)
-    if not functions:
-        return Structure(output=OutputFormat(reasoning=reasoning, schema=content), schemas=schemas)
+    output = OutputFormat(reasoning=reasoning, schema=content)
+    offered = _functions(fields, limits)
+    mode, functions = _read_choice(fields, offered, limits)
+    if functions:
+        tools, size_bytes = dict.fromkeys(functions, _OBJECT), 0
+        for name, function in functions.items():
+            if mode != "auto" or function.flag("strict"):
+                tools[name] = schemas[function.path("parameters")] = _arguments_schema(function, limits)
+                if (size_bytes := size_bytes + len(json.dumps(tools[name]))) > limits.grammar_bytes:
+                    raise fields.refused(
+                        "tools", f"their schemas have more than {limits.grammar_bytes:,} bytes without descriptions"
+                    )
+        output = replace(
+            output,
+            calls=_call_format(fields, model, content, forced=mode != "auto"),
+            tools=tools,
+            call_required=mode != "auto",
+            parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
+        )
+    constrained = schemas or 0 < len(functions) < len(offered)
+    return Structure(
+        output=output, schemas=schemas, grammar=grammar_of(output, model.tokenizer.special) if constrained else ""
+    )
+
+
+def _call_format(fields: Fields, model: TextModel, content: Schema | None, *, forced: bool) -> CallFormat:
+    """The format of the model's calls. Refuses to let a model choose if its calls could not be told from its answers."""
     calls = call_format(model.chat_template)
-    if calls is None and mode == "auto":
+    if forced:
+        return calls or PLAIN_CALL
+    if calls is None:
         known = ", ".join(one.name for one in CALL_FORMATS)
         why = (
             f"writes tool calls in none of these formats: {known}"
@@ -142,20 +180,18 @@ def _read_structure(
             f'"auto" needs a model that can choose a tool, but this model\'s chat template {why}. Use "required", name a function, or '
             "choose another model",
         )
-    tools = {}
-    for name, function in functions.items():
-        tools[name] = _OBJECT
-        if mode != "auto" or function.flag("strict"):
-            tools[name] = schemas[function.path("parameters")] = _arguments_schema(function, limits)
-    output = OutputFormat(
-        reasoning=reasoning,
-        schema=content,
-        calls=calls or PLAIN_CALL,
-        tools=tools,
-        call_required=mode != "auto",
-        parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
-    )
-    return Structure(output=output, schemas=schemas)
+    if content is not None and not calls.begin and _may_resemble_call(closed(content)):
+        raise fields.refused(
+            "tool_choice",
+            f'this model\'s tool calls are plain JSON, so "auto" needs a response format that lists its properties, without {calls.arguments_key!r}',
+        )
+    return calls
+
+
+def _may_resemble_call(schema: Schema) -> bool:
+    listed = schema.get("properties", {})
+    is_closed = schema.get("additionalProperties") is False and "patternProperties" not in schema
+    return not (is_closed and isinstance(listed, dict) and listed.keys().isdisjoint({"arguments", "parameters"}))
 
 
 def read_logit_bias(fields: Fields, model: TextModel, limits: Limits) -> tuple[tuple[int, float], ...]:

@@ -31,6 +31,10 @@ _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
     "prompt_logprobs": (),
 }
 """For each unsupported request field, the values that are accepted because they change nothing. ``null`` is always accepted."""
+_REPLACED = {
+    "functions": "tools",
+    **dict.fromkeys(("guided_json", "guided_choice", "structured_outputs"), "response_format"),
+}
 _ONLY_IN_CHATS: Mapping[str, tuple[Any, ...]] = {
     "tools": _OFF,
     "tool_choice": (*_OFF, "none", "auto"),
@@ -47,6 +51,8 @@ _UNSUPPORTED = "this gateway does not support it. Leave it out"
 
 def refuse_unsupported(fields: Fields, *, chat: bool) -> None:
     """Raises :class:`~dcnr.errors.UsageError` for the first unsupported field that would have an effect."""
+    for name, replacement in _REPLACED.items():
+        _refuse(fields, {name: _NEUTRAL[name]}, f"this gateway does not support it. Use {replacement}")
     _refuse(fields, _NEUTRAL, _UNSUPPORTED)
     if not chat:
         _refuse(fields, _ONLY_IN_CHATS, "only /v1/chat/completions and /v1/responses support it")

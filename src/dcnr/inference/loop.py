@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
-from dcnr.inference.constraints.matcher import GrammarMatcher, Vocabulary
+from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import KV_SLOTS, Batch, ModelRunner
 from dcnr.inference.pipes import Pipes
@@ -105,7 +105,9 @@ class EngineLoop:
         """Ids of the open requests that are audits: they sample the tokens of another PNode's response again, for comparison."""
         self._compiler = ThreadPoolExecutor(_COMPILER_THREADS, "grammars")
         self._vocabulary: Future[Vocabulary] = Future()
-        self._compiling: dict[int, tuple[Ask, int, Future[GrammarMatcher]]] = {}
+        self._grammars: dict[str, Future[Grammar]] = {}
+        """The grammars of recent requests by their text, the least recently used first."""
+        self._compiling: dict[int, tuple[Ask, int, Future[Grammar]]] = {}
         """The requests that wait for their grammars, each with the number of tokens that it resamples."""
 
     def run(self) -> None:
@@ -157,9 +159,9 @@ class EngineLoop:
             self._vocabulary = self._compiler.submit(self._codec.vocabulary, data, self._runner.vocabulary)
         elif kind == frames.COMPILED:
             if id in self._compiling:  # Otherwise it was aborted.
-                ask, resample, matcher = self._compiling.pop(id)
+                ask, resample, grammar = self._compiling.pop(id)
                 try:
-                    self._add(id, ask, resample, matcher.result())
+                    self._add(id, ask, resample, GrammarMatcher(grammar.result(), ask, resample))
                 except DCNRError as error:
                     self._refuse(id, str(error))
         elif kind == frames.AGAIN:
@@ -171,12 +173,19 @@ class EngineLoop:
 
     def _accept(self, id: int, ask: Ask, resample: int) -> None:
         self._sent_at[id] = time.monotonic()
-        if ask.constraint and ask.constraint.grammar:
-            matcher = self._compiler.submit(lambda: GrammarMatcher(self._vocabulary.result(), ask, resample))
-            self._compiling[id] = ask, resample, matcher
-            matcher.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
+        if text := ask.constraint and ask.constraint.grammar:
+            grammar = self._grammars[text] = self._grammars.pop(text) if text in self._grammars else self._compile(text)
+            if len(self._grammars) > LIMITS.max_num_seqs:
+                del self._grammars[next(iter(self._grammars))]
+            self._compiling[id] = ask, resample, grammar
+            grammar.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
         else:
             self._add(id, ask, resample, None)
+
+    def _compile(self, text: str) -> Future[Grammar]:
+        # On a slow machine, or with a large model, a mask may take as long as a decode step.
+        mask_cpu_s = max(LIMITS.mask_cpu_s, 1 / (self._decode_per_s or math.inf))
+        return self._compiler.submit(lambda: Grammar(self._vocabulary.result(), text, mask_cpu_s))
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
         engine = min(self._engines, key=lambda engine: len(engine.requests))
@@ -233,8 +242,7 @@ class EngineLoop:
         self._unsent.pop(id, None)
         self._sent_at.pop(id, None)
         self._audits.discard(id)
-        if id in self._compiling:
-            self._compiling.pop(id)[2].cancel()
+        self._compiling.pop(id, None)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
 

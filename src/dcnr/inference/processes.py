@@ -51,6 +51,8 @@ class _ServingProcess:
     transfer: ObjectTransfer
     source: PeerId
     """The orchestrator from which the weights and the tokenizer are downloaded."""
+    grammar_slots: asyncio.Semaphore
+    """Limits the requests with a grammar in the serving process to twice a batch, because each may hold a compiled one."""
     has_tokenizer: bool = False
     tokenizer_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     pending: tuple[str, ...] = ()
@@ -132,7 +134,13 @@ class ServingProcesses:
         status = Served(serving=model.serving, state="loading")
         watchdog = Watchdog(self._limits, self._backoff)
         child = _ServingProcess(
-            model=model, post=post, status=status, watchdog=watchdog, transfer=transfer, source=effect.peer
+            model=model,
+            post=post,
+            status=status,
+            watchdog=watchdog,
+            transfer=transfer,
+            source=effect.peer,
+            grammar_slots=asyncio.Semaphore(2 * self._limits.max_num_seqs),
         )
         self._running[model.serving] = child
         if len(self._running) == 1:
@@ -323,7 +331,7 @@ class ServingProcesses:
         return child
 
     async def _prepare_grammar(self, child: _ServingProcess, constraint: Constraint) -> None:
-        """Checks that compiling a grammar cannot end the serving process, and gives that process the tokenizer if it has none yet."""
+        """Checks that compiling a grammar cannot end the serving process, gives that process the tokenizer, and takes a grammar slot."""
         sha256 = Sha256(child.model.tokenizer)
         if not sha256:
             raise NotInThisVersion(
@@ -333,18 +341,19 @@ class ServingProcesses:
             raise UsageError("the grammar is for another tokenizer than that of the model")
         await self._grammars.check(constraint.grammar, "grammar", {})
         async with child.tokenizer_lock:
-            if child.has_tokenizer:
-                return
-            data = b""
-            with suppress(OSError):
-                if path := await asyncio.to_thread(self._home.weights.verified, sha256):
-                    data = await asyncio.to_thread(Path(path).read_bytes)
-            if not data:
-                data = await child.transfer.get_dataset_object(tokenizer_key(sha256), peer=child.source)
-                with suppress(OSError):  # It is only a cache.
-                    await asyncio.to_thread(self._home.weights.keep, sha256, data)
-            child.send(frames.TOKENIZER, 0, data)
-            child.has_tokenizer = True
+            if not child.has_tokenizer:
+                child.send(frames.TOKENIZER, 0, await self._fetch_tokenizer(child, sha256))
+                child.has_tokenizer = True
+        await child.grammar_slots.acquire()
+
+    async def _fetch_tokenizer(self, child: _ServingProcess, sha256: Sha256) -> bytes:
+        with suppress(OSError):
+            if path := await asyncio.to_thread(self._home.weights.verified, sha256):
+                return await asyncio.to_thread(Path(path).read_bytes)
+        data = await child.transfer.get_dataset_object(tokenizer_key(sha256), peer=child.source)
+        with suppress(OSError):  # It is only a cache.
+            await asyncio.to_thread(self._home.weights.keep, sha256, data)
+        return data
 
     async def _stream(self, child: _ServingProcess, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
         check(ask, child.context, child.vocabulary, self._limits)
@@ -366,8 +375,12 @@ class ServingProcesses:
                 yield chunk
             complete = True
         finally:
-            if preparing is not None:
-                preparing.cancel()
+            if (
+                preparing is not None
+                and not preparing.cancel()
+                and not (preparing.cancelled() or preparing.exception())
+            ):
+                child.grammar_slots.release()
             del child.responses[number]
             if not complete:
                 child.send(frames.END, number)

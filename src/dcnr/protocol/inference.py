@@ -16,8 +16,8 @@ FINGERPRINT_DIGITS = 12
 """Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
-CONSTRAINTS = "llguidance-"
-"""Prefix of the PNode feature of supporting :class:`Constraint`. The version of llguidance follows, because token masks depend on it."""
+CONSTRAINTS = "llguidance-1.9.1"
+"""The PNode feature of supporting :class:`Constraint`. It names the version of llguidance, because token masks depend on that."""
 LOGIT_BIAS_MOST = 100.0
 
 
@@ -57,7 +57,7 @@ RANGES: Final[Mapping[str, Range]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Constraint(Message):
-    """Restricts or biases the tokens of a completion. The client sets ``tokenizer`` and ``feature`` for the replica that it asks."""
+    """Restricts or biases the tokens of a completion. The client sets ``tokenizer`` and ``feature``."""
 
     grammar: str = ""
     """A grammar in llguidance's Lark syntax. Stop tokens are only sampled when the completion matches it; '' = any text."""
@@ -66,7 +66,7 @@ class Constraint(Message):
     tokenizer: str = ""
     """The sha256 of the tokenizer's file, which gives each token's bytes."""
     feature: str = ""
-    """The PNode feature, beginning with :data:`CONSTRAINTS`, that computes the token masks."""
+    """The client's :data:`CONSTRAINTS`, which a replica and its auditors must have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +94,7 @@ class Ask(Message):
     cache_salt: str = ""
     """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told."""
     constraint: Constraint | None = None
-    """PNodes without a feature that begins with :data:`CONSTRAINTS` ignore it."""
+    """PNodes of version 0.2.0 ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

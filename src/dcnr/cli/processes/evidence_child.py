@@ -7,6 +7,7 @@ process, because the number of threads (for an inference response, its second ar
 from __future__ import annotations
 
 import json
+import math
 import sys
 import tempfile
 from collections.abc import Mapping
@@ -192,7 +193,7 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
     """Regenerates a disputed inference response. Returns this machine's serving class and, if it matches, the tokens."""
-    from dcnr.inference.constraints.matcher import GrammarMatcher
+    from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher
     from dcnr.inference.engine import Engine
     from dcnr.inference.model_runner import load
     from dcnr.roles.serving import chosen_backend, load_vocabulary
@@ -227,9 +228,9 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     matcher = None
     try:
         check_question(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
-        if answer.tokenizer:
+        if answer.constraint and answer.tokenizer:
             vocabulary = load_vocabulary(objects[answer.tokenizer], model.vocabulary)
-            matcher = GrammarMatcher(vocabulary, ask, len(answer.tokens))
+            matcher = GrammarMatcher(Grammar(vocabulary, answer.constraint.grammar, math.inf), ask, len(answer.tokens))
     except UsageError as error:
         raise ComputeError(f"the response cannot be computed: {error}") from error
     tokens: list[int] = []

@@ -93,7 +93,7 @@ class ChatTokenizer:
         """Refuses a conversation with tools or calls that the template would silently leave out. Returns whether it is kept."""
         template = self._chat.chat_template
         if one.conversation.uses_tools and not (reads_tools(template) and writes_calls(template)):
-            reason = "found tools, but the model's chat template has none. Choose a model with tools, or remove such examples"
+            reason = "found tools, but the model's chat template has none. Choose a model with tools, import this one with such a chat_template.jinja, or remove such examples"
             self._refuse(_Turn(one, ()), reason)
         return not one.refused
 

@@ -8,9 +8,10 @@ from typing import Any
 
 from dcnr.data.chat.fields import is_message_list, plain
 from dcnr.data.chat.json_values import DECODER, excerpt
-from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, link_results, parsed, read_calls, read_tools
+from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_calls, read_tools
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
+from dcnr.inference.chat.output import REASONING_KEYS
 
 Message = dict[str, Any]
 
@@ -26,6 +27,7 @@ UNTRAINABLE = {
     **dict.fromkeys(("audio", "audios", "inputaudio", "video", "videos"), "audio and video"),
 }
 """Names of fields, roles and types of content parts that an example must not have, each with its kind for messages."""
+_REASONING_FIELDS = ("reasoningcontent", "reasoning", "thinking")
 _TEXT_PARTS = ("text", "input_text", "output_text")
 
 
@@ -48,7 +50,6 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
     system = _cell(parts.get("system"), fields.get("system", ""))
     if system and messages and messages[0]["role"] != "system":
         messages.insert(0, _message("system", system))
-    link_results(messages)
     return messages
 
 
@@ -132,10 +133,12 @@ def _listed(value: object, name: str) -> Iterator[Message]:
             calls, content = content, ""
         if ROLES[plain(role)] == "tool":
             yield _tool_result(entries, content, place)
+        elif ROLES[plain(role)] == "assistant":
+            reasoning = next((entries[key] for key in _REASONING_FIELDS if isinstance(entries.get(key), str)), "")
+            optional = {**dict.fromkeys(REASONING_KEYS, reasoning), "tool_calls": calls and read_calls(calls, place)}
+            yield _message("assistant", _content(content, place)) | {key: one for key, one in optional.items() if one}
         elif calls is None:
             yield _message(ROLES[plain(role)], _content(content, place))
-        elif ROLES[plain(role)] == "assistant":
-            yield _message("assistant", _content(content, place)) | {"tool_calls": read_calls(calls, place)}
         else:
             raise InvalidData(f"{place}: found tool calls with the role {role[:40]!r}, expected assistant")
 

@@ -24,7 +24,7 @@ from dcnr.data.chat.fields import (
 from dcnr.data.chat.files import RecordFile, extension
 from dcnr.data.chat.forms import Message, messages_of, tools_of
 from dcnr.data.chat.resemblance import resemble_examples
-from dcnr.data.chat.tool_calls import TOOL_FIELDS
+from dcnr.data.chat.tool_calls import TOOL_FIELDS, link_calls
 from dcnr.data.remote.splits import is_note
 from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
@@ -84,6 +84,7 @@ def read_conversations(
                     names = tuple(file.names or record)
                     fields = fields_by_names(names)
                     messages, tools = messages_of(record, fields), tools_of(record, fields)
+                    link_calls(messages, tools)
                     replaced += sum(_repair(message, invalid_utf8) for message in messages)
                 except InvalidData as error:
                     hint = _hint(record) if isinstance(error, NoExample) and not (used or chosen) else ""

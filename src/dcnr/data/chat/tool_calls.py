@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -59,10 +60,22 @@ def read_calls(value: object, place: str) -> list[dict[str, Any]]:
     ]
 
 
-def link_results(messages: Sequence[dict[str, Any]]) -> None:
-    """Gives an id to each call without one, and to each result without one that of the next call, as some templates demand."""
+def link_calls(messages: Sequence[dict[str, Any]], tools: Sequence[dict[str, Any]]) -> None:
+    """Turns each answer that is a JSON list of calls of the ``tools``, as in xLAM, into calls. Gives an id to each call without one, and
+    to each result without one that of the next call, as some templates demand."""
     numbers, open_ids = count(1), list[str]()
+    names = {tool["function"]["name"] for tool in tools}
     for message in messages:
+        if (
+            names
+            and message["role"] == "assistant"
+            and message["content"].startswith("[")
+            and "tool_calls" not in message
+        ):
+            with suppress(InvalidData):
+                calls = read_calls(message["content"], "")
+                if calls and all(call["function"]["name"] in names for call in calls):
+                    message.update(content="", tool_calls=calls)
         if "tool_calls" in message:
             for call in message["tool_calls"]:
                 call["id"] = call["id"] or f"call_{next(numbers)}"

@@ -40,7 +40,7 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
                     check_batch(count)
                     if conversation.uses_tools:
                         raise InvalidData(f"{conversation.where}: examples with tools cannot be submitted for review")
-                    *prompt, answer = conversation.messages
+                    *prompt, answer = ({key: one[key] for key in ("role", "content")} for one in conversation.messages)
                     if answer["role"] != "assistant" or not answer["content"].strip():
                         unanswered += 1
                         continue

@@ -13,6 +13,8 @@ from dcnr.inference.detokenizer import partial_match
 
 REASONING_MARKERS = (("<think>", "</think>"), ("[THINK]", "[/THINK]"))
 """The markers around a model's reasoning: those of Qwen 3 and DeepSeek R1, and those of Mistral."""
+REASONING_KEYS = ("reasoning_content", "thinking")
+"""The keys under which chat templates read a message's reasoning."""
 _SCANNER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=int)
 """Finds the end of a JSON value. It takes numbers of any size, and raises ``ValueError`` for NaN and Infinity."""
 _BEFORE_VALUE, _AFTER_VALUE = re.compile(r"\s*:\s*"), re.compile(r"\s*([,}])\s*")
@@ -63,7 +65,7 @@ class Parsed(NamedTuple):
 
 class OutputParser:
     """Parses one completion. The result does not depend on how its text is divided. Tool calls are returned at the end, whole; text that
-    only begins like a call is content."""
+    only begins like a call, or that calls an unknown tool, is content."""
 
     def __init__(self, output: OutputFormat) -> None:
         self._output, self._held = output, ""
@@ -93,7 +95,7 @@ class OutputParser:
         if output.reasoning and self._state == "reasoning":
             reasoning, found = self._take_until(output.reasoning[1], last)
             if found:
-                self._held, self._state, self._strip = self._held[len(output.reasoning[1]) :], "answer", True
+                self._held, self._state, self._strip = self._held.lstrip()[len(output.reasoning[1]) :], "answer", True
         if self._state == "answer":
             if output.calls and self._begins(output.calls.begin or "{"):
                 self._state = "calls"
@@ -124,13 +126,13 @@ class OutputParser:
             self._strip = not self._held
         end = self._held.find(marker) if marker else -1
         if end >= 0:
-            text, self._held = self._held[:end].rstrip(), self._held[end:]
-            return text, True
-        text = self._held
-        if marker and not last:
-            text = text[: len(text) - partial_match(marker, text)].rstrip()
+            text = self._held[:end].rstrip()
+        elif marker and not last:
+            text = self._held[: len(self._held) - partial_match(marker, self._held)].rstrip()
+        else:
+            text = self._held
         self._held = self._held[len(text) :]
-        return text, False
+        return text, end >= 0
 
 
 def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], str]:
@@ -139,9 +141,8 @@ def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], 
     begin, closing = re.escape(output.calls.begin), re.escape(output.calls.closing.strip())
     between = re.compile("(?:" + "|".join(filter(None, (begin, closing, r"[\s\[\],;]"))) + ")*")
     calls, end = list[ToolCall](), 0
-    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end())):
-        # Without a marker, only the name tells a call from an answer in JSON.
-        if not output.calls.begin and found[0].name not in output.tools:
+    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end(), marked=bool(begin))):
+        if found[0].name not in output.tools:
             break
         calls.append(found[0])
         end = found[1]
@@ -149,15 +150,19 @@ def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], 
     return tuple(calls if output.parallel_calls and output.calls.separator else calls[:1]), rest
 
 
-def _read_call(text: str, at: int) -> tuple[ToolCall, int] | None:
-    """Returns the call at a position in any of the formats, and its end; ``None`` if there is none."""
+def _read_call(text: str, at: int, *, marked: bool) -> tuple[ToolCall, int] | None:
+    """Returns the call at a position in any of the formats, and its end; ``None`` if there is none. ``marked``: a marker has
+    announced it, so it may lack its arguments."""
     try:
         if named := _NAMED_CALL.match(text, at):
             end = _SCANNER.raw_decode(text, named.end())[1]
             name, arguments = named[1], text[named.end() : end]
         else:
             members, end = _members(text, at)
-            name, arguments = json.loads(members["name"]), members.get("arguments") or members["parameters"]
+            name, arguments = (
+                json.loads(members["name"]),
+                members.get("arguments") or members.get("parameters") or "{}" * marked,
+            )
     except (ValueError, KeyError, RecursionError):
         return None
     valid = isinstance(name, str) and NAME.fullmatch(name) and arguments.startswith("{")

@@ -20,7 +20,14 @@ from dcnr.inference.constraints.schemas import Path, Schema, json_rule, transfor
 
 _STACK_BYTES = 1 << 20
 """Less than the threads of a serving process have, so that a grammar that would overflow their stacks overflows this one."""
-_ONE_OF = "oneOf is only supported if its alternatives clearly exclude each other. Use anyOf"
+_ADVICE = {
+    "coerce_one_of": "oneOf is only supported if its alternatives clearly exclude each other. Use anyOf",
+    "Unknown format": "{}. Remove it, or use pattern, or one of date-time, date, time, duration, email, hostname, ipv4, ipv6, uuid and uri",
+    "Unimplemented keys": "{}. These cannot be enforced: remove them. In pydantic, use list instead of set, and str as the key of a dict",
+    "fuel exhausted": "it is too complex: simplify its patterns or bounds",
+    "": "it cannot be compiled: {}",
+}
+"""The reasons for refusals, by a part of llguidance's error, which takes the place of the braces."""
 Verdict = tuple[str, Path, str]
 """A field of the request, the path of a subschema in it, and why that is refused; '' = it is not."""
 
@@ -31,7 +38,7 @@ def verdicts(grammar: str, schemas: dict[str, Schema], cpu_s: float) -> Iterator
     for field, schema in schemas.items():
         yield field, (), too_complex
         if error := _error(schema):
-            reason = _ONE_OF if "coerce_one_of" in error else f"this is not supported: {error}"
+            reason = next(text for part, text in _ADVICE.items() if part in error).format(error)
             yield field, (), reason
             yield field, _culprit(schema, error), reason
             return

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import ARGUMENTS, CallFormat
-from dcnr.inference.constraints.schemas import Schema, closed, json_rule
+from dcnr.inference.constraints.schemas import Schema, closed, json_rule, moved
 
 _ANY = "/(?s:.*)/"
 
@@ -85,6 +85,5 @@ class _Builder:
 
 
 def _call_schema(name: str, arguments: Schema, calls: CallFormat) -> Schema:
-    # With an $id, references such as #/$defs/a stay relative to the arguments' schema.
-    properties = {"name": {"const": name}, calls.arguments_key: {"$id": "urn:arguments"} | arguments}
+    properties = {"name": {"const": name}, calls.arguments_key: moved(arguments, f"#/properties/{calls.arguments_key}")}
     return {"type": "object", "properties": properties, "required": list(properties), "additionalProperties": False}

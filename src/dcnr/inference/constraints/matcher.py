@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
-from functools import cache
+from collections.abc import Collection, Sequence
+from functools import cache, cached_property
 from importlib import metadata
 from typing import Any, cast
 
@@ -18,17 +17,12 @@ from llguidance import LLMatcher, LLParserLimits, LLTokenizer
 
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
-from dcnr.protocol.inference import CONSTRAINTS, Ask
+from dcnr.protocol.inference import Ask
 
 _NO_FORCING = '\n%llguidance {"no_forcing": true}\n'
 """The model chooses the tokens also of text that the grammar dictates, so that masks only need the bytes of each token."""
-_PARSER_LIMITS = LLParserLimits(verbose_errors=False)
-"""llguidance's default limits, which bound the work for one mask to milliseconds. They count operations, not time."""
-_SLICES = [
-    r"[\x20\x0A\x0D\x09]+",
-    *(r'[^"\\\x00-\x1F\x7F]' + count for count in ("{1,3}", "{1,5}", "{1,7}", "{1,10}", "{1,30}", "+")),
-]
-"""Classes of tokens that llguidance allows at once, which changes no mask. More lengths than its default speed up ``maxLength``."""
+_PARSER_LIMITS = LLParserLimits(max_grammar_size=100_000, verbose_errors=False)
+"""llguidance's limits, which bound a grammar's memory and the work for one mask. They count operations, not time."""
 _TOKEN_BYTES_MOST = 1000
 """Longer tokens are never allowed, because llguidance's trie cannot hold them."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
@@ -36,8 +30,8 @@ _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +
 
 @cache
 def constraints_feature() -> str:
-    """The PNode feature that stands for the installed version of llguidance."""
-    return CONSTRAINTS + metadata.version("llguidance")
+    """The PNode feature that stands for the installed version of llguidance. Clients ask for :data:`~dcnr.protocol.inference.CONSTRAINTS`."""
+    return f"llguidance-{metadata.version('llguidance')}"
 
 
 def compile_error(grammar: str) -> str:
@@ -63,7 +57,7 @@ class Vocabulary:
     def __init__(self, tokens: Sequence[bytes], special: Collection[int]) -> None:
         """``tokens``: the bytes of each token that can be sampled. ``special``: the ids of those that are not text."""
         self.size = len(tokens)
-        self.inner = LLTokenizer(cast(Any, _TokenTable(tokens, special)), slices=_SLICES)
+        self.inner = LLTokenizer(cast(Any, _TokenTable(tokens, special)))
 
 
 class _TokenTable:
@@ -72,30 +66,45 @@ class _TokenTable:
     is_tokenizer_wrapper, eos_token_id, bos_token_id = True, None, None
 
     def __init__(self, tokens: Sequence[bytes], special: Collection[int]) -> None:
-        self.tokens, self.special_token_ids = (
-            [token * (len(token) <= _TOKEN_BYTES_MOST) for token in tokens],
-            list(special),
-        )
+        self.tokens = [token if len(token) <= _TOKEN_BYTES_MOST else b"" for token in tokens]
+        self.special_token_ids = list(special)
+
+
+class Grammar:
+    """A compiled grammar. All its completions share it, and its budget of CPU time, for which their batch waits."""
+
+    def __init__(self, vocabulary: Vocabulary, text: str, mask_cpu_s: float = LIMITS.mask_cpu_s) -> None:
+        """``mask_cpu_s``: the average time that a token mask may take."""
+        self.size = vocabulary.size
+        self.start = LLMatcher(vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS)
+        self._mask_cpu_s, self._left_s = mask_cpu_s, LIMITS.grammar_cpu_s
+
+    def charge(self, cpu_s: float, *, mask: bool) -> None:
+        """Takes the time of some work from the budget, to which each ``mask`` adds. Raises :class:`UsageError` if that is used up."""
+        left_s = self._left_s - cpu_s + (self._mask_cpu_s if mask else 0.0)
+        self._left_s = min(max(left_s, 0.0), LIMITS.grammar_cpu_s)
+        if left_s < 0:
+            raise UsageError(
+                f"the grammar is too complex: it takes more than {1000 * self._mask_cpu_s:.0f} ms per token"
+            )
 
 
 class GrammarMatcher:
     """The parser state of one completion. The request's stop tokens are allowed exactly when the text so far matches the grammar."""
 
-    def __init__(self, vocabulary: Vocabulary, ask: Ask, resample: int = 0) -> None:
-        """Compiles the request's grammar, and parses its given tokens except for the last ``resample``. Raises :class:`UsageError`."""
+    def __init__(self, grammar: Grammar, ask: Ask, resample: int = 0) -> None:
+        """The completion continues after its given tokens, except for the last ``resample``. Raises :class:`UsageError`."""
         assert ask.constraint is not None
         if ask.constraint.feature != constraints_feature():
             raise UsageError(f"the grammar needs {ask.constraint.feature[:40]!r}, found {constraints_feature()}")
-        self._size, self._stop = vocabulary.size, [token for token in ask.stop if 0 <= token < vocabulary.size]
-        self._inner = LLMatcher(
-            vocabulary.inner, ask.constraint.grammar + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS
-        )
-        self._left_s = LIMITS.grammar_cpu_s
+        self._grammar, self._stop = grammar, [token for token in ask.stop if 0 <= token < grammar.size]
+        self._given = ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]
         self._mask: bytes | None = None
-        self._check()
-        for token in ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]:
-            with self._step():
-                self._inner.consume_token(token)
+
+    @cached_property
+    def _parser(self) -> LLMatcher:
+        """It is made for the first mask, so that a waiting request takes no memory."""
+        return self._grammar.start.deep_copy()
 
     def next_mask(self, previous: int) -> bytes:
         """Returns the tokens that may follow, one bit for each id, lowest bit first. Call it once for each position, in order.
@@ -103,42 +112,27 @@ class GrammarMatcher:
         ``previous``: the token before this position. If it was not allowed, as in an audit of a wrong response, the mask is empty from
         then on, which allows everything. Raises :class:`UsageError` if the grammar exceeds a limit or cannot be continued.
         """
+        if self._mask is None:
+            for token in self._given:
+                started_s = time.thread_time()
+                self._parser.consume_token(token)
+                self._grammar.charge(time.thread_time() - started_s, mask=False)
+        elif previous in self._stop or not (
+            previous < 8 * len(self._mask) and self._mask[previous >> 3] >> (previous & 7) & 1
+        ):
+            self._mask = b""
+            return b""
+        started_s = time.thread_time()
         if self._mask is not None:
-            allowed = (
-                previous < min(self._size, 8 * len(self._mask)) and self._mask[previous >> 3] >> (previous & 7) & 1
-            )
-            if not allowed or previous in self._stop:
-                self._mask = b""
-                return b""
-        with self._step():
-            if self._mask is not None:
-                self._inner.consume_token(previous)
-            mask = bytearray(self._inner.compute_bitmask())
-            complete = self._inner.is_accepting()
-        for token in (self._size, *self._stop):
+            self._parser.consume_token(previous)
+        mask, complete = bytearray(self._parser.compute_bitmask()), self._parser.is_accepting()
+        self._grammar.charge(time.thread_time() - started_s, mask=True)
+        for token in (self._grammar.size, *self._stop):
             mask[token >> 3] &= ~(1 << (token & 7))
         for token in self._stop if complete else ():
             mask[token >> 3] |= 1 << (token & 7)
-        if mask.count(0) == len(mask):
-            raise UsageError(
-                "the completion cannot be constrained: the model has no token that the grammar allows next"
-            )
+        if self._parser.is_error() or mask.count(0) == len(mask):
+            reason = _reason(self._parser.get_error()) or "the model has no token that the grammar allows next"
+            raise UsageError(f"the completion cannot be constrained: {reason}")
         self._mask = bytes(mask)
         return self._mask
-
-    @contextmanager
-    def _step(self) -> Iterator[None]:
-        """Charges the work for one token to the completion's budget of CPU time."""
-        started_s = time.thread_time()
-        yield
-        self._check()
-        self._left_s += LIMITS.mask_cpu_s - (time.thread_time() - started_s)
-        self._left_s = min(self._left_s, LIMITS.grammar_cpu_s)
-        if self._left_s < 0:
-            raise UsageError(
-                f"the grammar is too complex: it takes more than {1000 * LIMITS.mask_cpu_s:g} ms per token"
-            )
-
-    def _check(self) -> None:
-        if self._inner.is_error():
-            raise UsageError(f"the completion cannot be constrained: {_reason(self._inner.get_error())}")

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import signal
 import sys
 from collections.abc import Mapping
 
@@ -13,7 +14,9 @@ from dcnr.config import Limits
 from dcnr.errors import Unavailable
 from dcnr.inference.constraints.schemas import Schema, refusal
 
-_PROCESSES = 4
+_LANES = ((4, 0.1), (1, 1.0))
+"""Numbers of processes, each with its share of the CPU time. A grammar that needs more than the first waits in the second, so that
+costly ones do not hold up the usual ones."""
 _REMEMBERED = 1024
 """Number of grammars whose verdicts are kept. Applications send the same few again and again."""
 
@@ -23,7 +26,7 @@ class GrammarSandbox:
 
     def __init__(self, limits: Limits, cpu_s: float) -> None:
         self._limits, self._cpu_s = limits, cpu_s
-        self._slots = asyncio.Semaphore(_PROCESSES)
+        self._lanes = [(asyncio.Semaphore(processes), share * cpu_s) for processes, share in _LANES]
         self._verdicts: dict[bytes, bytes] = {}
 
     async def check(self, grammar: str, field: str, schemas: Mapping[str, Schema]) -> None:
@@ -36,8 +39,8 @@ class GrammarSandbox:
         key = hashlib.sha256(request).digest()
         if (verdict := self._verdicts.pop(key, None)) is None:
             try:
-                async with asyncio.timeout(self._limits.request_timeout_s + self._cpu_s), self._slots:
-                    verdict = self._verdicts.get(key) or await self._compile(request)
+                async with asyncio.timeout(self._limits.request_timeout_s + self._cpu_s):
+                    verdict = await self._verdict(key, request)
             except (TimeoutError, OSError) as error:
                 raise Unavailable(f"{field} could not be compiled now: try again later") from error
         self._verdicts[key] = verdict
@@ -47,9 +50,19 @@ class GrammarSandbox:
         if reason:
             raise refusal(place or field, tuple(path), reason)
 
-    async def _compile(self, request: bytes) -> bytes:
-        """Returns the last verdict of a new process."""
-        arguments = map(str, (self._cpu_s, self._limits.template_memory_bytes))
+    async def _verdict(self, key: bytes, request: bytes) -> bytes:
+        for slots, cpu_s in self._lanes:
+            async with slots:
+                verdict, final = (
+                    (self._verdicts[key], True) if key in self._verdicts else await self._compile(request, cpu_s)
+                )
+            if final:
+                break
+        return verdict
+
+    async def _compile(self, request: bytes, cpu_s: float) -> tuple[bytes, bool]:
+        """Returns the last verdict of a new process, and whether more time would not change it."""
+        arguments = map(str, (cpu_s, self._limits.template_memory_bytes))
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "dcnr.inference.constraints.compilation", *arguments),
             stdin=asyncio.subprocess.PIPE,
@@ -63,7 +76,10 @@ class GrammarSandbox:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
-        if not (lines := output.split(b"\n")[:-1]):
+        lines, timed_out = output.split(b"\n")[:-1], process.returncode == -signal.SIGPROF
+        if timed_out and not lines:
+            return json.dumps(["", [], f"it could not be compiled in {cpu_s:g} s of CPU time"]).encode(), False
+        if not lines:
             why = errors.decode(errors="replace").strip().rpartition("\n")[2]
             raise Unavailable(f"the process that compiles grammars has ended with {process.returncode}: {why}")
-        return lines[-1]
+        return lines[-1], not timed_out

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from typing import Any
+from urllib.parse import unquote
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
@@ -23,8 +24,16 @@ _NAMED = frozenset({"properties", "patternProperties", *_DEFINITIONS})
 _ALTERNATIVES = frozenset({"$ref", "anyOf", "oneOf", "enum", "const"})
 _STRUCTURE = _NESTED | _ALTERNATIVES | {"properties", "required", "minProperties"}
 """Keywords that describe the members of a value. One of :data:`_ALTERNATIVES` is intersected with the others beside it."""
-_DROPPED = frozenset({"title", "description", "examples", "default", "$comment", "x-guidance"})
-"""Annotations, which would only enlarge the grammar, and llguidance's options, with which a schema could turn its own keywords off."""
+_DROPPED = frozenset({"title", "description", "examples", "default", "$comment", "$schema", "$id", "x-guidance"})
+"""Annotations, and llguidance's options, with which a schema could turn its own keywords off."""
+_ALWAYS_TRUE = (
+    ("propertyNames", {"type": "string"}),
+    ("uniqueItems", False),
+    *(("format", name) for name in ("path", "binary", "password", "int32", "int64", "float", "double")),
+)
+"""Keywords of Zod, pydantic and OpenAPI that llguidance would refuse, with values for which they assert nothing."""
+_BOUNDS = {"minimum": -1, "exclusiveMinimum": -1, "maximum": 1, "exclusiveMaximum": 1}
+"""The bounds of numbers, each with the sign of the side that it limits."""
 _EXACT_INTEGER_MOST = 2**53
 """Largest integer up to which llguidance, which reads numbers as float64, keeps all digits."""
 _WHITESPACE = r"[ ]|\n[ \t]{0,20}"
@@ -55,6 +64,8 @@ def refusal(field: str, path: Path, reason: str) -> UsageError:
 def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
     """Returns the schema without annotations. Raises :class:`UsageError` with the place, below ``field``, of what is beyond a limit."""
     depths: dict[Path, int] = {}
+    references: dict[Path, str] = {}
+    scopes: set[Path] = set()  # Subschemas with an $id, to which their references would be relative.
 
     def change(inner: Schema, path: Path) -> Schema:
         depths[path] = 1 + depths.get(path[:-1], depths.get(path[:-2], 0))
@@ -64,12 +75,23 @@ def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
             raise refusal(field, path, f"the schema has more than {limits.schema_subschemas:,} subschemas")
         if reason := _unenforced(inner):
             raise refusal(field, path, reason)
-        kept = {key: value for key, value in inner.items() if key not in _DROPPED}
-        if kept.get("propertyNames") == {"type": "string"}:  # Zod writes this for records; it holds for every object.
-            del kept["propertyNames"]
+        if "$ref" in inner:
+            references[path] = str(inner["$ref"])
+        if path and not str(inner.get("$id", "#")).startswith("#"):
+            scopes.add(path)
+        kept = {key: value for key, value in inner.items() if key not in _DROPPED and (key, value) not in _ALWAYS_TRUE}
+        for key, sign in _BOUNDS.items():  # Narrows limits such as those of int64.
+            if isinstance(kept.get(key), int) and sign * kept[key] > _EXACT_INTEGER_MOST:
+                kept[key] = sign * _EXACT_INTEGER_MOST
         return kept
 
     result: Schema = transform(schema, change)
+    subschemas = {("#", *map(str, path)) for path in depths}
+    for path, reference in references.items():
+        target = tuple(part.replace("~1", "/").replace("~0", "~") for part in unquote(reference).split("/"))
+        if target not in subschemas or any(path[:length] in scopes for length in range(len(path) + 1)):
+            reason = f"$ref must point from the root to a subschema, as #/$defs/NAME does, found {reference[:80]!r}"
+            raise refusal(field, path, reason)
     try:
         size_bytes = len(json.dumps(result, allow_nan=False))
     except ValueError as error:
@@ -93,6 +115,9 @@ def _unenforced(schema: Schema) -> str:
         )
     if _has_inexact_integer([schema.get("const"), schema.get("enum")]):
         return "const and enum do not support integers beyond 2**53"
+    for key, sign in _BOUNDS.items():
+        if isinstance(schema.get(key), int | float) and -sign * schema[key] >= _EXACT_INTEGER_MOST:
+            return f"{key} only allows numbers beyond 2**53, which are not supported"
     return ""
 
 
@@ -114,14 +139,23 @@ def closed(schema: Schema) -> Schema:
         listed, required = inner.get("properties"), inner.get("required", [])
         if not (isinstance(listed, dict) and isinstance(required, list)) or "minProperties" in inner:
             return inner
-        complete = listed and listed.keys() >= set(map(str, required))
+        complete = listed.keys() >= set(map(str, required))
         return {**inner, "additionalProperties": inner.get("additionalProperties", False)} if complete else inner
 
     result: Schema = transform(schema, change)
     return schema if intersections else result
 
 
+def moved(schema: Schema, pointer: str) -> Schema:
+    """Returns a :func:`prepared` schema for use within another one, at the JSON pointer ``pointer``."""
+    result: Schema = transform(
+        schema, lambda inner, _: inner | {"$ref": pointer + inner["$ref"][1:]} if "$ref" in inner else inner
+    )
+    return result
+
+
 def json_rule(schema: Schema) -> str:
     """The right side of a Lark rule that matches the JSON values of a :func:`prepared` schema."""
-    options = {"x-guidance": {"whitespace_pattern": _WHITESPACE}}
+    # With \u escapes, a key could be spelled so that its subschema does not apply.
+    options = {"x-guidance": {"whitespace_pattern": _WHITESPACE, "json_allowed_escapes": 'nrbtf\\"'}}
     return "%json " + json.dumps(schema | options, separators=(",", ":"))
