@@ -125,6 +125,8 @@ def test_an_object_gets_only_its_listed_properties_unless_the_schema_needs_more(
         (A | {"additionalProperties": {"type": "string"}}, '{"a":null,"b":"x"}', r'{"a":null,"\u0061":"x"}'),
         ({"patternProperties": {"^.*$": {"type": "integer"}}}, '{"é":1}', r'{"\u00e9":"x"}'),
         ({"type": "integer", "maximum": 2**60 + 129}, "12", str(2**60 + 200)),
+        ({"pattern": '^[^"]*$'}, r'"a\\"', r'"a\""'),
+        ({"pattern": r"^\[[^-\\]$"}, r'"[\""', r'"[\\"'),
         ({"enum": ["a\tb"]}, r'"a\tb"', '"a\tb"'),
     ],
 )
@@ -216,6 +218,8 @@ REFUSED = {
     "pattern": ({"anyOf": [FINE, {"pattern": "(?=a)"}]}, ".anyOf[1]", "look-around"),
     "reference": ({"items": {"$ref": "#/$defs/none"}}, ".items", "$ref must point"),
     "unchecked target": ({"components": {"a": {}}, "items": {"$ref": "#/components/a"}}, ".items", "$ref must point"),
+    "control character": ({"const": ["a\x01"]}, "", "control characters"),
+    "control character in a pattern": ({"pattern": r"a\x1F"}, "", "control characters"),
     "large bound": ({"minimum": 2**53 + 1}, "", "2**53"),
     "lenient": ({"x-guidance": {"lenient": True}, "not": {}}, "", "not"),
     "unsatisfiable": ({"type": "integer", "minimum": 3, "maximum": 2}, "", "Unsatisfiable"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote
@@ -36,6 +37,14 @@ _BOUNDS = {"minimum": -1, "exclusiveMinimum": -1, "maximum": 1, "exclusiveMaximu
 """The bounds of numbers, each with the sign of the side that it limits."""
 _EXACT_INTEGER_MOST = 2**53
 """Largest integer up to which llguidance, which reads numbers as float64, keeps all digits."""
+_CONTROL = re.compile(r"[\x00-\x07\x0b\x0e-\x1f\x7f]")
+"""The characters that JSON can only write with ``\\u``. llguidance would leave them out."""
+_PATTERN_PART = re.compile(r"\[\^(?:\\.|.)(?:\\.|[^\]\\])*+\]?|\\(?:[xuU]\{?[0-9a-fA-F]{1,8}|.)|.", re.DOTALL)
+"""Splits a regular expression into negated classes, escapes and single characters."""
+_INEXACT_PART = re.compile(
+    rf"{_CONTROL.pattern}|^\\((?-i:[avP])|(x|u00|U0{{6}}|[xuU]\{{0*)(0[0-7bef]|1[0-9a-f]|7f))", re.IGNORECASE
+)
+"""Matches the parts of a pattern that llguidance does not enforce exactly: such characters, their escapes, and negated Unicode classes."""
 _WHITESPACE = r"[ ]|\n[ \t]{0,20}"
 """The whitespace between two JSON tokens. It is bounded, because small models would otherwise fill a completion with it."""
 
@@ -83,6 +92,10 @@ def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
         for key, sign in _BOUNDS.items():  # Narrows limits such as those of int64.
             if isinstance(kept.get(key), int) and sign * kept[key] > _EXACT_INTEGER_MOST:
                 kept[key] = sign * _EXACT_INTEGER_MOST
+        if isinstance(kept.get("pattern"), str):
+            kept["pattern"] = _exact_pattern(kept["pattern"])
+        if isinstance(keys := kept.get("patternProperties"), dict):
+            kept["patternProperties"] = {_exact_pattern(pattern): value for pattern, value in keys.items()}
         return kept
 
     result: Schema = transform(schema, change)
@@ -113,18 +126,34 @@ def _unenforced(schema: Schema) -> str:
         return (
             "minProperties is only supported up to one more than the required properties, because other keys may repeat"
         )
-    if _has_inexact_integer([schema.get("const"), schema.get("enum")]):
-        return "const and enum do not support integers beyond 2**53"
+    if _is_inexact([schema.get("const"), schema.get("enum")]):
+        return r"const and enum support neither integers beyond 2**53, nor control characters other than \n, \t and their like"
+    keys = schema.get("patternProperties")
+    for pattern in (schema.get("pattern", ""), *(keys if isinstance(keys, dict) else ())):
+        if any(_INEXACT_PART.search(part) for part in _PATTERN_PART.findall(str(pattern)) if not part.startswith("[^")):
+            return (
+                r"patterns only support \P and control characters, other than \n, \t and their like, in a negated class"
+            )
     for key, sign in _BOUNDS.items():
         if isinstance(schema.get(key), int | float) and -sign * schema[key] >= _EXACT_INTEGER_MOST:
             return f"{key} only allows numbers beyond 2**53, which are not supported"
     return ""
 
 
-def _has_inexact_integer(value: Any) -> bool:
+def _is_inexact(value: Any) -> bool:
+    """Whether llguidance would write another value for this one."""
     if isinstance(value, dict | list):
-        return any(map(_has_inexact_integer, value.values() if isinstance(value, dict) else value))
+        return any(map(_is_inexact, value.values() if isinstance(value, dict) else value))
+    if isinstance(value, str):
+        return _CONTROL.search(value) is not None
     return isinstance(value, int) and abs(value) > _EXACT_INTEGER_MOST
+
+
+def _exact_pattern(pattern: str) -> str:
+    """Adds NUL, which is never generated, to each negated character class. In a class with all control characters, llguidance allows
+    an escaped quote or backslash even if the class excludes it."""
+    parts = _PATTERN_PART.findall(pattern)
+    return "".join(r"[^\x00" + "\\" * (part[2] in "-]") + part[2:] if part.startswith("[^") else part for part in parts)
 
 
 def closed(schema: Schema) -> Schema:
