@@ -533,6 +533,8 @@ class Permit(Effect):
     tokens: tuple[str, ...]
     read: str = ""
     """Newest token for downloading the weights while they load, because the token in :class:`Serve` may have expired."""
+    source: PeerId | None = None
+    """The orchestrator from which to download the tokenizer, if that in :class:`Serve` has no lease any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -222,8 +222,7 @@ async def test_a_pair_does_not_say_which_answer_is_whose():
             ballot = {"receipt": pair["receipt"], "pick": "a"}
             assert (await call("/api/v1/vote/ballot", ballot, BEN))[0] == 403
             assert "secret" not in (await call("/api/v1/vote/ballot", ballot))[1]
-        assert (
-            "while a vote is open" in (await call("/v1/completions", {"prompt": "a", "echo": True, "logprobs": 0}))[1]
-        )
+        for probing in ({"echo": True, "logprobs": 0}, {"logit_bias": {"5": 1}}):
+            assert "while a vote is open" in (await call("/v1/completions", {"prompt": "a"} | probing))[1]
     assert {one.candidate for one in orchestrator.asked} == {"a", "b"}
     assert [len({one[secret] for one in model.asked}) for secret in ("seed", "cache_salt")] == [40, 40]

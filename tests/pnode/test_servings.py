@@ -91,7 +91,7 @@ def test_orchestrators_share_a_process(lab):
     lab.machine._servings.serve(lab.now, other, replace(MODEL, token="other"), "")
     assert len(lab.take(Serve)) == 1
     lab.deliver(m.EndServing(serving="one"))
-    assert lab.take(Permit)[-1].tokens == ("other",)
+    assert lab.take(Permit)[-1] == Permit(serving="one", tokens=("other",), source=other)
     assert not lab.take(StopServing)
 
 

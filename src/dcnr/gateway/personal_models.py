@@ -79,8 +79,11 @@ class _QueuedModel:
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         people, caller = self.people, self.caller
-        if people.keys.voting and (settings["logprobs"] >= 0 or settings["prompt_logprobs"]):
-            raise Refused("logprobs are not available while a vote is open: they would tell which answer is whose")
+        biased = (constraint := settings.get("constraint")) and constraint.logit_bias
+        if people.keys.voting and (settings["logprobs"] >= 0 or settings["prompt_logprobs"] or biased):
+            raise Refused(
+                "logprobs and logit_bias are not available while a vote is open: they would tell which answer is whose"
+            )
         async with (
             people.slot(caller, self.model),
             aclosing(self.model.stream(prompt, **settings, cache_salt=people.cache_salt(caller))) as chunks,

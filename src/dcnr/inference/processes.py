@@ -51,6 +51,8 @@ class _ServingProcess:
     transfer: ObjectTransfer
     source: PeerId
     """The orchestrator from which the weights and the tokenizer are downloaded."""
+    other_source: PeerId | None = None
+    """The orchestrator that has the tokenizer if ``source`` is gone."""
     grammar_slots: asyncio.Semaphore
     """Limits the requests with a grammar in the serving process to twice a batch, because each may hold a compiled one."""
     has_tokenizer: bool = False
@@ -107,9 +109,9 @@ class ServingProcesses:
 
     # --- effects -----------------------------------------------------------------------------------------------
 
-    def permit(self, serving: str, tokens: tuple[str, ...], read: str = "") -> None:
+    def permit(self, serving: str, tokens: tuple[str, ...], read: str = "", source: PeerId | None = None) -> None:
         if (child := self._running.get(serving)) is not None:
-            child.tokens, child.read = tokens, read
+            child.tokens, child.read, child.other_source = tokens, read, source
 
     def pass_stage_data(self, peer: PeerId, message: PartData) -> None:
         """Passes on data from the previous pipeline stage. Other data is dropped, which its sender notices by the silence."""
@@ -350,7 +352,7 @@ class ServingProcesses:
         with suppress(OSError):
             if path := await asyncio.to_thread(self._home.weights.verified, sha256):
                 return await asyncio.to_thread(Path(path).read_bytes)
-        data = await child.transfer.get_dataset_object(tokenizer_key(sha256), peer=child.source)
+        data = await child.transfer.get_dataset_object(tokenizer_key(sha256), peer=child.other_source or child.source)
         with suppress(OSError):  # It is only a cache.
             await asyncio.to_thread(self._home.weights.keep, sha256, data)
         return data

@@ -314,8 +314,8 @@ class Driver:
             case e.Serve():
                 assert ports.transfer is not None
                 self._start(self._servings.serve(effect, ports.transfer, ports.links, self.post), effect)
-            case e.Permit(serving=serving, tokens=tokens, read=read):
-                self._servings.permit(serving, tokens, read)
+            case e.Permit(serving=serving, tokens=tokens, read=read, source=source):
+                self._servings.permit(serving, tokens, read, source)
             case e.PassPart(peer=peer, message=message):
                 self._servings.pass_stage_data(peer, message)
             case e.DrawAgain():

@@ -269,7 +269,8 @@ class LocalReplicas:
                 self._announce()
                 continue
             tokens = tuple(token for peer in model.leases for token in model.tokens[peer])
-            permit = Permit(serving=serving, tokens=tokens, read=model.read)
+            source = None if model.source in model.leases else next(iter(model.leases))
+            permit = Permit(serving=serving, tokens=tokens, read=model.read, source=source)
             if permit != model.permitted:
                 model.permitted = permit
                 self._out.append(permit)
