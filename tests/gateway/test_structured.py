@@ -155,6 +155,19 @@ async def test_both_apis_make_the_same_prompt_of_calls_and_results():
     assert f"Hm.\n</think>\n\nWait.\n{call('weather', OSLO)}\n{call('weather', OSLO)}<|im_end|>" in model.prompts[0]
 
 
+async def test_leading_system_messages_reach_the_template_as_one():
+    model = Scripted(script=[""], chat_template="{% for m in messages %}[{{ m.role }}]{{ m.content }}{% endfor %}")
+    first, *rest = messages = [
+        {"role": role, "content": content}
+        for role, content in (("system", "A"), ("developer", "B"), ("system", ""), ("user", "C"), ("developer", "D"))
+    ]
+    async with asked(model) as session:
+        await post(session, CHAT, messages=messages)
+        await post(session, "/tokenize", messages=messages)
+        await post(session, RESPONSES, instructions=first["content"], input=rest)
+    assert model.prompts == ["[system]A\n\nB[user]C[system]D"] * 3
+
+
 async def test_a_stream_is_kept_alive_while_a_call_is_collected():
     async with asked(Scripted(script=[call("clock", "{}")]), http_silence_s=1e-9) as session:
         assert ": waiting" in await events(session, CHAT, messages=HELLO, tools=TOOLS)

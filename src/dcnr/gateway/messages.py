@@ -10,6 +10,7 @@ from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields, parsed_json
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.structured import read_tool_name, template_tools
+from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.inference.chat.tools import reads_tools, template_call, writes_calls
 
@@ -57,7 +58,7 @@ async def read_conversation(
         check_length(
             name, fewest_tokens(model, sum(map(len, texts)) + len(str(variables.get("tools", "")))), model.context
         )
-    prompt = await model.conversation(messages, variables)
+    prompt = await model.conversation(joined_system_messages(messages), variables)
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
     return replace(prompt, tokens=prefix + prompt.tokens, continued=bool(variables["continue_final_message"]))
