@@ -117,6 +117,18 @@ def test_a_peer_on_the_machine_of_its_orchestrator_has_the_addresses_of_the_mach
     assert judge(replace(found, relays=())).state == "reachable in its local network"
 
 
+def test_a_dial_back_from_the_same_machine_does_not_show_that_its_firewall_is_open() -> None:
+    here = DialBackResult(by=f"{OUTSIDE}:50050", peer=OWNER, seen=OUTSIDE, near=OUTSIDE, ports={50051: ""})
+    found = findings(here, relays=(here.by,), names={here.by: OWNER})
+    assert found.addresses == (f"{OUTSIDE}:50051", f"relay/{OWNER}/{PEER}")
+    assert findings(here, only_confirmed=False).addresses == (f"{OUTSIDE}:50051", CONFIGURED)
+
+
+@pytest.mark.parametrize(("seen", "network"), [("", OWNER), (INSIDE, OWNER), ("fd07::2", OWNER), (OUTSIDE, OUTSIDE)])
+def test_the_local_network_follows_from_the_address_that_an_orchestrator_sees(seen: str, network: str) -> None:
+    assert DialBackResult(by=ORCHESTRATOR, peer=OWNER, seen=seen).network == network
+
+
 @pytest.mark.parametrize(
     ("address", "private"),
     [

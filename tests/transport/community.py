@@ -47,8 +47,11 @@ class Member(Peer):
         relay: bool = False,
         http_proxy: str = "",
         environment: Mapping[str, str] | None = None,
+        commands: str = "",
+        answers: Any = None,
     ) -> None:
         super().__init__("x", relay=relay)
+        self._options = {"commands": commands, "answers": answers}
         self.key = key
         self.id = peer_of(key.key)
         self.hub.descriptor = self.hub.descriptor.__class__(
@@ -76,7 +79,7 @@ class Member(Peer):
         self.hub.dial_back = DialBack(self.id, self.security, self.hub.limits)
 
     async def __aenter__(self) -> Member:
-        self.server = await serve("127.0.0.1:0", self.hub, *self.services(), relay=self._relay)
+        self.server = await serve("127.0.0.1:0", self.hub, *self.services(), relay=self._relay, **self._options)
         assert self.security.certificate is not None
         record = PeerRecord(
             peer=self.id,

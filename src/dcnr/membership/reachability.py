@@ -129,6 +129,16 @@ class DialBackResult:
     relays: tuple[str, ...] = ()
     """Addresses of the relays that the asked peer knows."""
 
+    @property
+    def network(self) -> str:
+        """The LAN of this process (:data:`NEAR`). A peer that sees a private address, or is on this machine, is in the same one."""
+        return self.peer if not self.seen or is_private(join_address(self.seen, 0)) else self.seen
+
+    @property
+    def from_this_machine(self) -> bool:
+        """Whether the asked peer runs on this machine, so that its dial-back has passed no firewall."""
+        return self.seen == self.near == host_of(self.by)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortMapping:
@@ -176,7 +186,9 @@ class ReachabilityFacts:
     @property
     def everywhere(self) -> tuple[str, ...]:
         """The direct addresses that every peer can use. A network without a community counts as one LAN."""
-        return tuple(address for address in self.direct if not (self.only_confirmed and is_private(address)))
+        if not self.only_confirmed:
+            return self.direct
+        return tuple(dict.fromkeys(at for a, at in self._reached if not (is_private(at) or a.from_this_machine)))
 
     @property
     def refused(self) -> bool:
@@ -195,8 +207,8 @@ class ReachabilityFacts:
 
     @property
     def networks(self) -> frozenset[str]:
-        """The LANs of this peer (:data:`NEAR`). An orchestrator that sees a private address, or is on this machine, is in the same one."""
-        return frozenset(a.peer if not a.seen or is_private(join_address(a.seen, 0)) else a.seen for a in self.answers)
+        """The LANs of this peer."""
+        return frozenset(answer.network for answer in self.answers)
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -216,7 +228,7 @@ class ReachabilityFacts:
         # An orchestrator on this machine cannot connect back, but knows that the addresses are this machine's own.
         here = [(a, address) for a in self.answers if not a.seen for address in self.configured]
         near += [near_address(a.peer, address) for a, address in here if is_private(address)]
-        own = [address for _, address in here if not is_private(address)]
+        own = [address for _, address in (*self._reached, *here) if not is_private(address)]
         return tuple(dict.fromkeys((*near, *self.everywhere, *own, *relayed)))
 
 

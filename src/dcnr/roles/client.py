@@ -30,7 +30,7 @@ from dcnr.session.dataset import VALIDATION_SPLIT, Manifest, tokenizer_key
 from dcnr.system.home import community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
-from dcnr.transport.grpc.transport import PlainChannels
+from dcnr.transport.grpc.transport import Channels, PlainChannels
 
 if TYPE_CHECKING:
     from dcnr.data.chat.records import Conversation
@@ -46,46 +46,47 @@ class NumpyDataClient(DataClient):
     def __init__(self, address: str, security: Security | None = None) -> None:
         self._arrays = CountedTable(NumpyBackend())
         self._orchestrator = address
-        self._routed = security or PlainChannels(LIMITS)
-        self._tunnels: Tunnels | None = None
-        self._member: NumpyDataClient | None = self if security else None
-        """Client for inference requests that proves community membership. PNodes demand that even where a local orchestrator does not."""
-        self._member_lock = asyncio.Lock()
+        self._routed: Channels = security or PlainChannels(LIMITS)
+        self._security = security
+        self._pnodes_client: tuple[DataClient, Channels, Tunnels] | None = None
+        self._pnodes_lock = asyncio.Lock()
         super().__init__(address, self._arrays, channels=self._routed)
 
     async def answer(self, addresses: Sequence[str], request: Ask) -> AsyncGenerator[Answered]:
-        async with self._member_lock:
-            if self._member is None:
-                self._member = await self._as_member()
-        async with aclosing(self._member._answer(addresses, request)) as parts:
+        async with self._pnodes_lock:
+            self._pnodes_client = self._pnodes_client or await self._open_pnodes()
+        client, channels, tunnels = self._pnodes_client
+        channels.route = tunnels.target  # The clients of all orchestrators share the user's credentials.
+        async with aclosing(client.answer(addresses, request)) as parts:
             async for part in parts:
                 yield part
 
-    async def _as_member(self) -> NumpyDataClient:
-        from dcnr.roles.joining import client_security
-        from dcnr.roles.process import client_key, joined_home
+    async def _open_pnodes(self) -> tuple[DataClient, Channels, Tunnels]:
+        """Returns a client for inference requests, with its routes. In a community it proves membership, which PNodes demand even where a
+        local orchestrator does not."""
+        from dcnr.transport.grpc.client_tunnels import ClientTunnels
 
-        async with OrchestratorClient(self._orchestrator, LIMITS) as client:
+        channels = self._routed
+        if self._security is None and (community := (await self._status()).community):
+            from dcnr.roles.joining import client_security
+            from dcnr.roles.process import client_key, joined_home
+
+            invite = Invite(community=community, addresses=(self._orchestrator,))
+            channels = client_security(invite, client_key(), joined_home())
+        tunnels = ClientTunnels(channels, LIMITS, self._orchestrator, self._routed, self._status)
+        return DataClient(self._orchestrator, channels=channels), channels, tunnels
+
+    async def _status(self) -> Status:
+        async with OrchestratorClient(self._orchestrator, LIMITS, security=self._security) as client:
             status: Status = await client.call(GetStatus(), LIMITS.dial_timeout_s)
-        if not status.community:
-            return self
-        invite = Invite(community=status.community, addresses=(self._orchestrator,))
-        return NumpyDataClient(self._orchestrator, client_security(invite, client_key(), joined_home()))
-
-    def _answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
-        if self._tunnels is None and any("/" in address for address in addresses):  # The PNode is behind a relay.
-            from dcnr.transport.grpc.tunnels import Tunnels
-
-            self._tunnels = Tunnels(self._routed, LIMITS)
-            self._tunnels.orchestrator = lambda _: self._orchestrator
-        return super().answer(addresses, question)
+        return status
 
     async def close(self) -> None:
-        if self._member is not None and self._member is not self:
-            await self._member.close()
         await super().close()
-        if self._tunnels is not None:
-            await self._tunnels.close()
+        if self._pnodes_client is not None:
+            client, _, tunnels = self._pnodes_client
+            await client.close()
+            await tunnels.close()
 
     async def columns(self, ref: RowsRef) -> dict[str, Any]:
         tensors = await self.rows(PeerId(""), ref)

@@ -217,9 +217,17 @@ class DataClient:
         """Stream the response to an inference request, without retries. Raises the PNode's refusal, :class:`Unreachable` if it is silent."""
         address = ",".join(addresses)
         self._pnodes.add(address)
-        async with aclosing(self._streamed(address, "Answer", to_proto(question))) as replies:
-            async for reply in replies:
-                yield from_proto(reply)
+        streamed = self._streamed(address, "Answer", to_proto(question))
+        async with self._connected(address) as connection, aclosing(streamed) as replies:
+            try:
+                async for reply in replies:
+                    yield from_proto(reply)
+            except Unreachable:
+                # An address with a pinned certificate is not tested again: it would hide the others, or a new PNode at its place.
+                for each in addresses:
+                    self._opener.forget(each)
+                self._give_up(address, connection)
+                raise
 
     # --- one attempt ---------------------------------------------------------------------------------------
 

@@ -271,7 +271,10 @@ class Tunnels:
     # --- both ----------------------------------------------------------------------------------------------
 
     async def _open_channel(self, relay: str) -> Any:
-        return await self._channels.open_channel(relay, transport.message_bytes(self._limits))
+        return await self._channels_to(relay).open_channel(relay, transport.message_bytes(self._limits))
+
+    def _channels_to(self, relay: str) -> transport.Channels:
+        return self._channels
 
     async def _stream(self, method: str, relay: str, to: str) -> _RelayStream:
         """Open a connection through a relay, and wait until the other end has joined. Raises :class:`DCNRError`."""

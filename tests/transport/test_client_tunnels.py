@@ -1,0 +1,102 @@
+"""A client's routes to the PNodes of a community, over real sockets."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.errors import Unreachable
+from dcnr.membership.identity import peer_of
+from dcnr.membership.reachability import near_address, relayed_address
+from dcnr.protocol.messages import Answered, Ask, Sampling
+from dcnr.runtime.keys import PrivateKey
+from dcnr.transport.grpc import tunnels
+from dcnr.transport.grpc.client_tunnels import ClientTunnels
+from dcnr.transport.grpc.codec import to_proto
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.transport import PlainChannels
+from tests.transport.community import ORCHESTRATOR, PRODUCER, Member, community
+from tests.transport.test_relay import attached
+
+ASK = Ask(serving="", token="", prompt=(1,), max_tokens=1, sampling=Sampling())
+SECOND, VOLUNTEER, NEWCOMER = (PrivateKey(bytes([n]) * 32) for n in (7, 8, 9))
+
+
+class Replica:
+    """Answers with its token."""
+
+    def __init__(self, token):
+        self.token = token
+
+    async def ask(self, ask, data):
+        yield to_proto(Answered(tokens=(self.token,))).SerializeToString()
+
+
+def founder(folder):
+    return Member(folder, ORCHESTRATOR, role="orchestrator", relay=True, commands="127.0.0.1:0")
+
+
+@asynccontextmanager
+async def client_of(orchestrator, *others, local):
+    """A function that returns the token of the replica at some addresses. ``local``: it uses the orchestrator's port without TLS."""
+    security = Security(signer=PRODUCER, peer=peer_of(PRODUCER.key), community=community())
+    address, channels = (
+        (orchestrator.hub.commands, PlainChannels(LIMITS)) if local else (orchestrator.address, security)
+    )
+
+    async def status():
+        return SimpleNamespace(others=[other.address for other in others])
+
+    async def token(*addresses):
+        (part,) = [part async for part in client.answer(addresses, ASK)]
+        return part.tokens[0]
+
+    async with DataClient(address, channels=security) as client:
+        routes = ClientTunnels(security, LIMITS, address, channels, status)
+        yield token
+    await routes.close()
+
+
+@pytest.mark.parametrize("local", [True, False])
+async def test_a_client_reaches_its_own_lan_directly_and_others_through_the_orchestrator(tmp_path, monkeypatch, local):
+    monkeypatch.setattr(tunnels, "is_private", lambda address: address.startswith("127.0.0.1:"))
+    async with (
+        founder(tmp_path) as orchestrator,
+        Member(tmp_path, VOLUNTEER, answers=Replica(5)) as pnode,
+        client_of(orchestrator, local=local) as token,
+    ):
+        assert await token(near_address(orchestrator.id, pnode.address)) == 5
+        elsewhere = near_address("198.51.100.9", pnode.address)
+        with pytest.raises(Unreachable, match="in another local network"):
+            await token(elsewhere)
+        async with attached(pnode, orchestrator):
+            assert await token(elsewhere, relayed_address(orchestrator.id, pnode.id)) == 5
+
+
+async def test_a_client_finds_the_relay_of_another_orchestrator_or_of_a_volunteer(tmp_path):
+    async with (
+        founder(tmp_path) as orchestrator,
+        Member(tmp_path, SECOND, relay=True) as other,
+        Member(tmp_path, VOLUNTEER, answers=Replica(5)) as pnode,
+        attached(pnode, other) as by_address,
+        client_of(orchestrator, other, local=True) as token,
+    ):
+        assert await token(relayed_address(other.id, pnode.id)) == 5
+        assert await token(by_address) == 5
+
+
+async def test_a_client_leaves_an_address_that_has_stopped_working(tmp_path):
+    async with (
+        founder(tmp_path) as orchestrator,
+        Member(tmp_path, VOLUNTEER, answers=Replica(5)) as first,
+        Member(tmp_path, NEWCOMER, answers=Replica(6)) as second,
+        client_of(orchestrator, local=True) as token,
+    ):
+        addresses = first.address, second.address
+        assert await token(*addresses) == 5
+        await first.server.stop(0)
+        with pytest.raises(Unreachable):
+            await token(*addresses)
+        assert await token(*addresses) == 6
