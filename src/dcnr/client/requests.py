@@ -301,7 +301,7 @@ class Requests:
         check_sampling_seed(seed)
         tokenizer = await self.tokenizer(info)
         release = await self.base_release(info)
-        generation = {} if release is None else release.generation
+        generation, template = ({}, "") if release is None else (release.generation, release.chat_template)
         # A model that was only trained here has seen names of special tokens as text.
         tokens = await tokenizer.tokenize(prompt if generation else tokenizer.escape(prompt), begins=True)
         if not tokens:  # Some tokenizers remove spaces.
@@ -314,7 +314,7 @@ class Requests:
             top_p=top_p,
             seed=seed,
         )
-        ends = end_tokens(generation, tokenizer.added, tokenizer.separator)
+        ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
         async with aclosing(self._tokens(request, own_sampling(generation), ends, info, release)) as generated:
             async for token in generated:

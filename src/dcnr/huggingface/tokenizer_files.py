@@ -179,7 +179,7 @@ def exported(tokenizer: bytes, template: str, generation: Mapping[str, Any]) -> 
     document = json.loads(tokenizer)
     added = {token["id"]: token["content"] for token in document.get("added_tokens") or []}
     separator = default_separator(document)
-    ends = end_tokens(generation, added, separator)
+    ends = end_tokens(generation, added, separator, template)
     trained_here = release.TOKENIZER_CONFIG not in generation
     if trained_here and separator is not None and separator not in added and "merges" in document["model"]:
         # The byte 0xFF never occurs in text. Other programs need a special token in its place, or they print U+FFFD at the end.

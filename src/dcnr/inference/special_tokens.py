@@ -16,6 +16,8 @@ END_OF_TEXT = (
     *("<\uff5cend\u2581of\u2581sentence\uff5c>", "<|im_end|>", "<|eot_id|>", "[SEP]", "<sep>"),
 )
 """Names of the token that ends a document in published tokenizers, the most specific first."""
+END_OF_TURN = ("<|im_end|>", "<|eot_id|>", "<|eom_id|>", "<end_of_turn>")
+"""Names of the token that ends a message in published chat templates. A fine-tuned base model often names it nowhere else."""
 _BYTE_FF = {"ByteLevel": "\xff", "ByteFallback": "<0xFF>"}
 """Spelling of the token for the byte 0xFF, by the tokenizer's decoder type. UTF-8 never has it, so it can separate documents."""
 
@@ -54,23 +56,25 @@ def named_tokens(generation: Mapping[str, Any], added: Mapping[int, str], templa
     return named
 
 
-def end_tokens(generation: Mapping[str, Any], added: Mapping[int, str], separator: int | None) -> tuple[int, ...]:
+def end_tokens(
+    generation: Mapping[str, Any], added: Mapping[int, str], separator: int | None, template: str = ""
+) -> tuple[int, ...]:
     """The tokens that end a completion. ``separator``: see :func:`default_separator`.
 
-    With a ``tokenizer_config.json``, they are ``eos_token_id``, as in ``transformers``, or ``eos_token`` if that is missing.
-    Other models were trained with ``separator`` between documents, so they also end there.
+    With a ``tokenizer_config.json``, they are ``eos_token_id`` and ``eos_token``, as in vLLM. Other models were trained with ``separator``
+    between documents, so they also end there. As in llama.cpp, all end at a usual end-of-turn token that their chat ``template`` writes.
     """
     ends, fallback = _ids(generation.get("eos_token_id")), _ids(separator)
-    if TOKENIZER_CONFIG not in generation:
-        return tuple(dict.fromkeys((*ends, *fallback)))
-    return tuple(ends or _named_end(generation, added) or fallback)
+    ends = ends + fallback if TOKENIZER_CONFIG not in generation else ends + _named_end(generation, added) or fallback
+    written = [name for name in END_OF_TURN if name in template]
+    return tuple(dict.fromkeys([*ends, *(token for token, name in added.items() if name in written)]))
 
 
 def document_separator(generation: Mapping[str, Any], added: Mapping[int, str], separator: int | None) -> int | None:
-    """The token between the documents of a new dataset. It is one of :func:`end_tokens`, and ``eos_token`` if possible."""
+    """The token between the documents of a new dataset. It is one of ``eos_token_id``, and ``eos_token`` if possible."""
     if TOKENIZER_CONFIG not in generation:
         return separator
-    ends = end_tokens(generation, added, separator)
+    ends = _ids(generation.get("eos_token_id")) or end_tokens(generation, added, separator)
     return next((token for token in (*_named_end(generation, added), *ends) if token in ends), None)
 
 

@@ -26,7 +26,7 @@ async def generate_samples(
 ) -> tuple[EvalSample, ...]:
     """Decodes greedily after the first prompt of each example. ``release`` has the model's chat template and end tokens."""
     generation, template = ({}, "") if release is None else (release.generation, release.chat_template)
-    ends = end_tokens(generation, tokenizer.added, tokenizer.separator)
+    ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
     before, after = await _around_question(template, named_tokens(generation, tokenizer.added, template))
 
     async def sample(example: Example) -> EvalSample:

@@ -29,7 +29,7 @@ class ChatFormat:
 
     @cached_property
     def ends(self) -> tuple[int, ...]:
-        return end_tokens(self.generation, self.tokenizer.added, self.tokenizer.separator)
+        return end_tokens(self.generation, self.tokenizer.added, self.tokenizer.separator, self.chat_template)
 
     @property
     def generation(self) -> Mapping[str, Any]:
