@@ -67,10 +67,10 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
                 self._send(200, json.dumps(self._description(name, files)).encode())
             elif name in hub.gated:
                 self._send(403, b"", {"X-Error-Code": "GatedRepo"})
-            elif rest[2] not in files:
+            elif (file := "/".join(rest[2:])) not in files:
                 self._send(404, b"", {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": COMMIT})
             else:
-                self._file(rest[2], files[rest[2]])
+                self._file(file, files[file])
 
         def _description(self, name: str, files: dict[str, bytes]) -> dict[str, Any]:
             return {

@@ -1,5 +1,8 @@
 """Small chat templates with tools, one in the form of each supported call format."""
 
+from dcnr.inference.chat.call_probe import PROBES, recognized
+from dcnr.inference.chat.rendering import render
+
 _TURN = "{{ '<|im_start|>' + m.role + '\\n' + m.content }}"
 HERMES = (
     "{% if tools %}{{ '<|im_start|>system\\n' }}{% for tool in tools %}{{ tool | tojson }}{% endfor %}{{ '<|im_end|>\\n' }}{% endif %}"
@@ -32,7 +35,28 @@ MISTRAL_LIST = _with_calls(
 MISTRAL_ARGS = _with_calls(
     "{% for call in m.tool_calls %}[TOOL_CALLS]{{ call.function.name }}[ARGS]{{ call.function.arguments | tojson }}{% endfor %}"
 )
-TEMPLATES = {"hermes": HERMES, "llama": LLAMA, "mistral list": MISTRAL_LIST, "mistral args": MISTRAL_ARGS}
+TEMPLATES = {
+    "hermes": HERMES,
+    "llama": LLAMA,
+    "mistral list": MISTRAL_LIST,
+    "mistral args": MISTRAL_ARGS,
+    "mistral list with ids": MISTRAL_LIST.replace("call.function |", "dict(call.function, id=call.id) |"),
+    "mistral args with ids": MISTRAL_ARGS.replace("[ARGS]", "[CALL_ID]{{ call.id }}[ARGS]"),
+    # Like Hermes 3: it needs tools, spells out "parameters", writes a call in pieces, and drops the text beside calls.
+    "hermes 3": (
+        """{% for tool in tools %}{{ tool.function.name }} has "parameters": {{ tool.function.parameters | tojson }}{% endfor %}"""
+        "{% for m in messages %}{{ '<|im_start|>' + m.role }}{% for call in m.tool_calls %}{{ '\\n<tool_call>\\n' }}{{ '{' }}"
+        """"name": "{{ call.function.name }}", "arguments": {{ call.function.arguments | tojson }}{{ '}\\n</tool_call>' }}"""
+        "{% else %}{{ '\\n' + m.content }}{% endfor %}{{ '<|im_end|>\\n' }}{% endfor %}"
+        "{% if add_generation_prompt %}{{ '<|im_start|>assistant\\n' }}{% endif %}"
+    ),
+}
+
+
+def call_format(template):
+    """The result of the probe, without a sandbox process."""
+    return recognized(*(render(template, dict(probe), 10**6).get("text", "") for probe in PROBES))
+
 
 WEATHER = {
     "type": "object",

@@ -27,7 +27,7 @@ class Scripted(Model):
     constraints: list = field(default_factory=list)
 
     async def conversation(self, messages, variables):
-        messages = with_template_ids(messages, self.chat_template)
+        messages = with_template_ids(messages, await self.call_format())
         result = render(self.chat_template, {"add_generation_prompt": True, **variables, "messages": messages}, 10**6)
         if "error" in result:
             raise UsageError(result["error"])

@@ -24,6 +24,7 @@ from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
 from dcnr.roles.web import server_of
+from tests.tool_templates import call_format
 
 BEGIN, END = "<|begin|>", "<|end|>"
 LOCAL = Access(hosts=frozenset())
@@ -82,6 +83,9 @@ class Model:
         while self.open != answers:
             self._news.clear()
             await self._news.wait()
+
+    async def call_format(self):
+        return call_format(self.chat_template)
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
         text = "".join(f"{one['role']}: {one['content']}\n" for one in messages)

@@ -290,3 +290,11 @@ def test_without_a_connection_the_message_says_what_else_works(tmp_path: Path, m
         pass
     with pytest.raises(Unavailable, match=r"cannot be reached .*: try again, or give the folder"):
         downloads.find(NAME)
+
+
+def test_named_chat_templates_are_downloaded(hub: Hub) -> None:
+    hub.models[NAME] |= {"additional_chat_templates/tool_use.jinja": b"x", "additional_chat_templates/../a.jinja": b"y"}
+    folder = downloads.describe(downloads.find(NAME))
+    assert [path.relative_to(folder).as_posix() for path in folder.rglob("*.jinja")] == [
+        "additional_chat_templates/tool_use.jinja"
+    ]

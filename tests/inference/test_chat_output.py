@@ -10,13 +10,13 @@ import pytest
 
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall, reasoning_markers
 from dcnr.inference.chat.rendering import render
-from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, call_format, template_call, with_template_ids
+from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, template_call, with_template_ids
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from tests import small_qwen3
 from tests.schemas import validate
-from tests.tool_templates import HERMES, TEMPLATES, WEATHER
+from tests.tool_templates import HERMES, TEMPLATES, WEATHER, call_format
 
 THINK = ("<think>", "</think>")
 MARKERS = [*THINK, "<tool_call>", "</tool_call>", "[TOOL_CALLS]", "[ARGS]"]
@@ -57,6 +57,14 @@ def test_each_template_has_its_own_format():
     assert {call_format(template) for template in TEMPLATES.values()} == set(CALL_FORMATS)
     assert call_format(small_qwen3.TEMPLATE) is None
     assert call_format(HERMES.replace('{"name": "', "<function=")) is None
+    assert call_format(TEMPLATES["hermes 3"]) == call_format(HERMES)
+    assert call_format(TEMPLATES["llama"].replace("{{ '{", "<function_call>{{ '{")) is None
+    assert call_format("{# [ARGS] [TOOL_CALLS] #}" + HERMES) == call_format(HERMES)
+
+
+def test_a_template_that_renders_no_calls_has_the_format_that_it_describes():
+    described = """{% if tools %}Write <tool_call>\n{"name": <name>, "arguments": <object>}\n</tool_call>{% endif %}"""
+    assert call_format(described + small_qwen3.TEMPLATE) == call_format(HERMES)
 
 
 @pytest.mark.parametrize("special", [False, True])
@@ -64,7 +72,7 @@ def test_each_template_has_its_own_format():
 def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(family, special):
     template = TEMPLATES[family]
     calls = [template_call("call_1", "weather", json.loads(OSLO)), template_call("call_2", "clock", {})]
-    messages = with_template_ids([{"role": "assistant", "content": "", "tool_calls": calls}], template)
+    messages = with_template_ids([{"role": "assistant", "content": "", "tool_calls": calls}], call_format(template))
     text = render(template, {"messages": messages}, 999)["text"].split("assistant\n")[1].split("<|im_end|>")[0]
     expected = (ToolCall("weather", OSLO), ToolCall("clock", "{}"))[: 1 if family == "llama" else 2]
     for required in (False, True):

@@ -43,6 +43,7 @@ _OF_A_MODEL = (
     "special_tokens_map.json",
     "added_tokens.json",
     "chat_template.jinja",
+    "additional_chat_templates/*.jinja",
 )
 """Lower-case globs of the files that ``transformers`` and ``peft`` read in a model folder. An export deletes old files that match."""
 FORMAT = "dcnr-1"
@@ -219,8 +220,8 @@ def whole_folder(folder: Path) -> Iterator[Path]:
     try:
         yield fresh
         folder.mkdir(exist_ok=True)
-        for old in folder.iterdir():
-            if any(fnmatchcase(old.name.lower(), pattern) for pattern in _OF_A_MODEL):
+        for old in [*folder.iterdir(), *folder.glob("additional_chat_templates/*")]:
+            if any(fnmatchcase(old.relative_to(folder).as_posix().lower(), pattern) for pattern in _OF_A_MODEL):
                 old.unlink()
         for file in fresh.iterdir():
             file.replace(folder / file.name)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from dcnr.inference import detokenizer
+from dcnr.inference.chat.tools import CallFormat
 from dcnr.inference.outputs import TokenChunk
 from dcnr.people.examples import RatedExample
 from dcnr.protocol.base import Message
@@ -89,6 +90,10 @@ class TextModel(Protocol):
 
     @property
     def serving(self) -> ServingState: ...
+
+    async def call_format(self) -> CallFormat | None:
+        """The format in which the model calls tools; ``None`` = its chat template has no tools, or an unsupported format."""
+        ...
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
         """Renders and tokenizes a conversation. ``variables``: further inputs of the chat template. Raises

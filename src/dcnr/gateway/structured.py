@@ -21,7 +21,6 @@ from dcnr.inference.chat.tools import (
     NAME,
     PLAIN_CALL,
     CallFormat,
-    call_format,
     reads_tools,
     template_tool,
 )
@@ -129,16 +128,18 @@ async def read_structure(
     """Parses a request's tools and its ``response_format``. Raises :class:`~dcnr.errors.UsageError`."""
     if not (fields.get("tools") or fields.get("tool_choice") or response_format.get("type")):
         return Structure(output=OutputFormat(reasoning=reasoning))
+    output = OutputFormat(reasoning=reasoning, calls=await model.call_format())
     # Large schemas take a while.
-    return await asyncio.to_thread(_read_structure, fields, response_format, model, limits, reasoning)
+    return await asyncio.to_thread(_read_structure, fields, response_format, model, limits, output)
 
 
 def _read_structure(
-    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, reasoning: tuple[str, str] | None
+    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, native: OutputFormat
 ) -> Structure:
+    """``native``: the model's own formats of reasoning and of calls."""
     schemas = _read_format(response_format, limits)
     content = next(iter(schemas.values()), None)
-    output = OutputFormat(reasoning=reasoning, schema=content)
+    output = OutputFormat(reasoning=native.reasoning, schema=content)
     offered = _functions(fields, limits)
     mode, functions = _read_choice(fields, offered, limits)
     if functions:
@@ -152,7 +153,7 @@ def _read_structure(
                     )
         output = replace(
             output,
-            calls=_call_format(fields, model, content, forced=mode != "auto"),
+            calls=_call_format(fields, model, native.calls, content, forced=mode != "auto"),
             tools=tools,
             call_required=mode != "auto",
             parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
@@ -163,9 +164,10 @@ def _read_structure(
     )
 
 
-def _call_format(fields: Fields, model: TextModel, content: Schema | None, *, forced: bool) -> CallFormat:
+def _call_format(
+    fields: Fields, model: TextModel, calls: CallFormat | None, content: Schema | None, *, forced: bool
+) -> CallFormat:
     """The format of the model's calls. Refuses to let a model choose if its calls could not be told from its answers."""
-    calls = call_format(model.chat_template)
     if forced:
         return calls or PLAIN_CALL
     if calls is None:

@@ -24,7 +24,7 @@ from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownNam
 from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TOKENIZER, check_tokenizer_format, read_licence
+from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import lock
@@ -45,6 +45,7 @@ DESCRIPTION = frozenset(
     }
 )
 """Names of the small files that are downloaded with a model: config, tokenizer, chat template and model card."""
+_NAMED_TEMPLATE = re.compile(rf"{TEMPLATES}/[\w-]+\.jinja", re.ASCII)
 _ADDRESS = re.compile(
     r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)(?:/tree/((?:refs/pr/)?[^/?#]+)/?)?/?(?:[?#].*)?"
 )
@@ -176,7 +177,7 @@ def find(name: str, revision: str = "") -> OnHub:
         revision=commit,
         licence=licence if isinstance(licence, str) else ", ".join(licence or ()),
         weights=weights,
-        description=tuple(file for file in files if file in needed),
+        description=tuple(file for file in files if file in needed or _NAMED_TEMPLATE.fullmatch(file)),
         ref=revision,
     )
 

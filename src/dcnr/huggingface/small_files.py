@@ -11,6 +11,7 @@ from typing import Any
 
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
+from dcnr.huggingface.named_templates import merged_templates
 
 TOKENIZER = "tokenizer.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
@@ -18,6 +19,8 @@ OTHER_TOKENIZERS = ("tokenizer.model", "spiece.model", "tekken.json", "vocab.jso
 """Files of tokenizers in formats that need the code of a tokenizer class in ``transformers``."""
 GENERATION = "generation_config.json"
 TEMPLATE = "chat_template.jinja"
+TEMPLATES = "additional_chat_templates"
+"""The folder with the named chat templates other than the default one."""
 README = "README.md"
 _LICENCE = re.compile(r"^(license|license_name):[ \t]*[\"']?([^\"'\n#]+)", re.MULTILINE)
 _SPECIAL = ("bos_token_id", "eos_token_id", "pad_token_id")
@@ -80,16 +83,16 @@ def read_generation(folder: Path, config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def read_template(folder: Path) -> str:
-    """The chat template, '' = none. New versions of ``transformers`` give it a file of its own."""
-    own = file_in(folder, TEMPLATE)
-    if own.is_file():
-        return _text(own)
-    template = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
-    if isinstance(template, list):
-        # A list of named templates, such as one for tool use.
-        named = {entry.get("name"): entry.get("template") for entry in template if isinstance(entry, dict)}
-        template = named.get("default")
-    return template if isinstance(template, str) else ""
+    """The chat template, '' = none. Named templates are merged into one. New versions of ``transformers`` give each a file of its own."""
+    files = {path.stem: path for path in sorted(file_in(folder, TEMPLATES).glob("*.jinja"))}
+    files["default"] = file_in(folder, TEMPLATE)
+    named: dict[Any, Any] = {name: _text(path) for name, path in files.items() if path.is_file()}
+    if "default" not in named:
+        given = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
+        if isinstance(given, list):
+            given = {str(entry.get("name")): entry.get("template") for entry in given if isinstance(entry, dict)}
+        named = (given if isinstance(given, dict) else {"default": given}) | named
+    return merged_templates({name: one for name, one in named.items() if isinstance(one, str) and one})
 
 
 def read_licence(folder: Path) -> str:

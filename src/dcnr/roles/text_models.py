@@ -19,7 +19,7 @@ from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, U
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
-from dcnr.inference.chat.tools import with_template_ids
+from dcnr.inference.chat.tools import CallFormat, with_template_ids
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
 from dcnr.model.graph import Definition
@@ -133,8 +133,11 @@ class TextModel(ChatFormat):
         """A warning for the user if this release's chat prompts may be wrong and importing it again would correct them; else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
+    async def call_format(self) -> CallFormat | None:
+        return await self.templates.call_format(self.chat_template, self.named)
+
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        messages = with_template_ids(messages, self.chat_template)
+        messages = with_template_ids(messages, await self.call_format())
         messages, variables = await asyncio.to_thread(self.escaped, [messages, variables])
         text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
         tokens = await self.tokenizer.tokenize(text, begins=self.adds_prefix)

@@ -67,11 +67,11 @@ class ChatTokenizer:
 
     async def tokenized(self, conversations: Iterable[Conversation]) -> AsyncIterator[Tokenized]:
         """Yields each conversation, in order. Raises :class:`InvalidData` with the place of one that the template refuses."""
-        template = self._chat.chat_template
+        calls = await self._templates.call_format(self._chat.chat_template, self._named)
         for batch in self._batches(conversations):
             fitting = [one for one in batch if one.answers and one.length <= self._limit and self._shows_tools(one)]
             escaped = [
-                self._chat.escaped(with_template_ids(one.conversation.messages[: one.answers[-1] + 1], template))
+                self._chat.escaped(with_template_ids(one.conversation.messages[: one.answers[-1] + 1], calls))
                 for one in fitting
             ]
             # The last answers come first, because the work for the earlier ones grows with the square of the length.

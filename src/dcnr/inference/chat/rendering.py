@@ -75,7 +75,7 @@ def render(template: str, variables: dict[str, Any], most: int, unix_s: float | 
         continued = variables.pop("continue_final_message", False)
         if continued:
             variables["messages"][-1]["content"] += _CONTINUE
-        text = _joined(_compiled(template).generate(defaults | variables), most)
+        text = _generated(_compiled(template), defaults | variables, most)
         text.encode()  # A template can write lone surrogates, which no tokenizer reads.
         return {"text": _before_continuation(text) if continued else text}
     except TemplateRefusal as error:
@@ -84,6 +84,16 @@ def render(template: str, variables: dict[str, Any], most: int, unix_s: float | 
         return {"error": "the model's chat template needs too much memory"}
     except (TemplateError, *_PYTHON_ERRORS) as error:
         return {"error": f"the model's chat template cannot be used for this conversation: {error}"}
+
+
+def _generated(template: Template, variables: dict[str, Any], most: int) -> str:
+    try:
+        return _joined(template.generate(variables), most)
+    except TypeError:
+        if variables["tools"] is not None:
+            raise
+    # A template that is only meant for tools loops over them without a check.
+    return _joined(template.generate(variables | {"tools": []}), most)
 
 
 def _before_continuation(text: str) -> str:

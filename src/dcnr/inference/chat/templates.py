@@ -12,6 +12,8 @@ from typing import Any
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import Unavailable, UsageError
+from dcnr.inference.chat.call_probe import PROBES, recognized
+from dcnr.inference.chat.tools import CallFormat, reads_tools
 
 PLAIN = (
     "{% for message in messages %}"
@@ -31,6 +33,8 @@ class ChatTemplates:
         self._limits = limits
         self._process: asyncio.subprocess.Process | None = None
         self._lock = asyncio.Lock()
+        self._call_formats: dict[str, CallFormat | None] = {}
+        """The result of the probe for each template with tools, of which a release has at most one."""
 
     async def __aenter__(self) -> ChatTemplates:
         return self
@@ -74,6 +78,14 @@ class ChatTemplates:
                     raise Unavailable("the model's chat template was not finished in time: try again later") from error
                 raise
         return [UsageError(reply["error"], argument="") if "error" in reply else reply["text"] for reply in replies]
+
+    async def call_format(self, template: str, named: Mapping[str, str]) -> CallFormat | None:
+        """The format in which a model calls tools; ``None`` = its chat template has no tools, or another format. ``named``:
+        ``bos_token`` and others."""
+        if template not in self._call_formats and reads_tools(template):
+            texts = await self.render_all(template, [{**named, **probe} for probe in PROBES])
+            self._call_formats[template] = recognized(*(text if isinstance(text, str) else "" for text in texts))
+        return self._call_formats.get(template)
 
     async def _reply(self, process: asyncio.subprocess.Process) -> dict[str, str]:
         assert process.stdout is not None

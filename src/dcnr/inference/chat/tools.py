@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ NAME = re.compile(r"[A-Za-z0-9_.:-]{1,128}")
 """The name of a tool. Templates write it without escaping."""
 ARGUMENTS, CALL_ID = "[ARGS]", "[CALL_ID]"
 """Markers after a tool's name, in the format that writes the name outside of the JSON."""
-_SHORT_ID = re.compile("[A-Za-z0-9]{9}")
+SHORT_ID = re.compile("[A-Za-z0-9]{9}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,8 +21,6 @@ class CallFormat:
     """How a model writes tool calls: ``begin``, ``opening``, the calls with ``separator`` between them, and ``closing``."""
 
     name: str
-    template: str = ""
-    """Regular expression that finds the format in a chat template."""
     begin: str = ""
     """The marker at which a response turns into calls; '' = a call is the whole response."""
     opening: str = ""
@@ -31,20 +30,30 @@ class CallFormat:
     """'' = a message has only one call."""
     closing: str = ""
     short_ids: bool = False
-    """Whether the template demands call ids of nine letters or digits."""
+    """Whether the template demands call ids of nine letters or digits. The model may write them into its calls."""
+
+    def written(self, functions: Sequence[Mapping[str, Any]]) -> str:
+        """The text of calls, each given by its ``name`` and its ``arguments``."""
+        texts = (
+            json.dumps({"name": one["name"], self.arguments_key: one["arguments"]}, ensure_ascii=False)
+            if self.arguments_key
+            else one["name"] + ARGUMENTS + json.dumps(one["arguments"], ensure_ascii=False)
+            for one in functions
+        )
+        # A closing marker on a line of its own has its counterpart on one, too.
+        space = "\n" if self.closing.startswith("\n") else ""
+        return self.begin + space + self.opening + self.separator.join(texts) + self.closing
 
 
 CALL_FORMATS = (
     CallFormat(
         name="Hermes (Qwen 2.5, Qwen 3)",
-        template=r"<tool_call>(\\n|\s)*\{\\?\"name",
         begin="<tool_call>",
         separator="\n</tool_call>\n<tool_call>\n",
         closing="\n</tool_call>",
     ),
     CallFormat(
         name="Mistral with [ARGS]",
-        template=r"\[ARGS\]",
         begin="[TOOL_CALLS]",
         arguments_key="",
         separator="[TOOL_CALLS]",
@@ -52,16 +61,15 @@ CALL_FORMATS = (
     ),
     CallFormat(
         name="Mistral with a JSON list",
-        template=r"\[TOOL_CALLS\]",
         begin="[TOOL_CALLS]",
         opening="[",
         separator=", ",
         closing="]",
         short_ids=True,
     ),
-    CallFormat(name="Llama 3", template=r"\"parameters\\?\": ", arguments_key="parameters"),
+    CallFormat(name="Llama 3", arguments_key="parameters"),
 )
-"""The supported formats. The first whose expression is found in a template applies."""
+"""The supported formats. :mod:`~.call_probe` finds that of a chat template."""
 PLAIN_CALL = CallFormat(name="JSON")
 """The format of a forced call if the model has no supported one."""
 
@@ -74,12 +82,6 @@ def reads_tools(template: str) -> bool:
 def writes_calls(template: str) -> bool:
     """Whether a chat template writes the tool calls of earlier messages. Others would drop them silently."""
     return "tool_calls" in template
-
-
-def call_format(template: str) -> CallFormat | None:
-    """The format in which a model calls tools; ``None`` = its chat template has no tools, or another format."""
-    formats = CALL_FORMATS if reads_tools(template) else ()
-    return next((one for one in formats if re.search(one.template, template)), None)
 
 
 def template_tool(name: str, description: str, parameters: Mapping[str, Any]) -> dict[str, Any]:
@@ -97,13 +99,13 @@ def template_call(id: str, name: str, arguments: Mapping[str, Any]) -> dict[str,
     return {"id": id, "type": "function", "function": {"name": name, "arguments": arguments}}
 
 
-def with_template_ids(messages: Sequence[Mapping[str, Any]], template: str) -> Sequence[Mapping[str, Any]]:
-    """Returns the messages with call ids that the template accepts."""
-    if not ((calls := call_format(template)) and calls.short_ids):
+def with_template_ids(messages: Sequence[Mapping[str, Any]], calls: CallFormat | None) -> Sequence[Mapping[str, Any]]:
+    """Returns the messages with call ids that a template with this call format accepts."""
+    if not (calls and calls.short_ids):
         return messages
 
     def shortened(entry: Mapping[str, Any], key: str) -> dict[str, Any]:
-        if key not in entry or _SHORT_ID.fullmatch(entry[key]):
+        if key not in entry or SHORT_ID.fullmatch(entry[key]):
             return dict(entry)
         return {**entry, key: hashlib.sha256(entry[key].encode()).hexdigest()[:9]}
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 
 from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.chat.tools import ARGUMENTS, CallFormat
+from dcnr.inference.chat.tools import ARGUMENTS, CALL_ID, SHORT_ID, CallFormat
 from dcnr.inference.constraints.schemas import Schema, closed, json_rule, moved
 
 _ANY = "/(?s:.*)/"
@@ -77,7 +77,8 @@ class _Builder:
             self.rules[f"tool_{number}"] = json_rule(
                 _call_schema(name, schema, calls) if calls.arguments_key else schema
             )
-            alternatives.append(f"{'' if calls.arguments_key else self.literal(name + ARGUMENTS)} tool_{number}")
+            head = f"{self.literal(name)} ({self.literal(CALL_ID)} /{SHORT_ID.pattern}/)? {self.literal(ARGUMENTS)}"
+            alternatives.append(f"{'' if calls.arguments_key else head} tool_{number}")
         self.rules["call"] = " | ".join(alternatives)
         more = f"({self.literal(calls.separator)} call)*" if calls.separator and output.parallel_calls else ""
         space = "SPACE?" if calls.begin else ""
@@ -86,4 +87,7 @@ class _Builder:
 
 def _call_schema(name: str, arguments: Schema, calls: CallFormat) -> Schema:
     properties = {"name": {"const": name}, calls.arguments_key: moved(arguments, f"#/properties/{calls.arguments_key}")}
-    return {"type": "object", "properties": properties, "required": list(properties), "additionalProperties": False}
+    required = list(properties)
+    if calls.short_ids:
+        properties["id"] = {"type": "string", "pattern": f"^{SHORT_ID.pattern}$"}
+    return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
