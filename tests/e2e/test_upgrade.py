@@ -28,8 +28,12 @@ from tests.released import SOURCES
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("first", "later", "options"),
-    [("d1bf0d3", "da49331", ()), ("20ec03c", "20ec03c", ("--gradient-bits", "8", "--delay", "1"))],
-    ids=["pipeline-parallel from 0.1", "data-parallel from 0.2"],
+    [
+        ("d1bf0d3", "da49331", ()),
+        ("20ec03c", "20ec03c", ("--gradient-bits", "8", "--delay", "1")),
+        ("ad64d92", "ad64d92", ("--gradient-bits", "8")),
+    ],
+    ids=["pipeline-parallel from 0.1", "data-parallel from 0.2", "data-parallel from 0.3"],
 )
 def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     first: str, later: str, options: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -1,4 +1,4 @@
-"""What programs, stores and peers of the released commits ``d1bf0d3``, ``da49331`` and ``20ec03c`` rely on, as those commits wrote it.
+"""What programs, stores and peers of the released commits ``d1bf0d3``, ``da49331``, ``20ec03c`` and ``ad64d92`` rely on, as they wrote it.
 
 Of ``d1bf0d3``, the first release:
 
@@ -6,14 +6,22 @@ Of ``d1bf0d3``, the first release:
   of their weights.
 - ``messages.json``: requests of its clients and of a PNode, as they are on the wire.
 
-Of ``20ec03c``, version 0.2.0, which offers everything that the earlier ones did:
+Of ``20ec03c``, version 0.2.0:
 
-- ``surface.txt``: its public names; ``surface-node-types.txt``: those that ``docs/guides/custom-node-types.md`` imports.
+- ``surface-node-types.txt``: the names that ``docs/guides/custom-node-types.md`` imports.
 - ``routes.json``: the form of its gateway's responses (:mod:`.routes`).
 - ``store-20ec03c.tar.gz`` and ``.json``: a store with a finished session, its promoted release, and a suspended data-parallel session
   with a delay that began with that release.
 
-``source*.tar.xz`` are the packages of all three, to run their processes. Nothing is ever removed from these files.
+Of ``ad64d92``, version 0.3.0, which offers everything that the earlier ones did:
+
+- ``surface.txt``: its public names.
+- ``routes-ad64d92.json``: the form of its gateway's responses, and the metrics of its orchestrators and PNodes.
+- ``store-ad64d92.tar.gz`` and ``.json``: a store with a finished and a suspended LoRA session, adapter releases, two people, three
+  submissions and an open vote. ``person.json``: the link of a third person, and the next entry of the store's directory, which adds her.
+- ``volunteer.json``: the files with a volunteer's settings and totals, and with the definition of her service.
+
+``source*.tar.xz`` are the packages of all four, to run their processes. Nothing is ever removed from these files.
 """
 
 from __future__ import annotations
@@ -33,6 +41,7 @@ SOURCES = {
     "d1bf0d3": FOLDER / "source.tar.xz",
     "da49331": FOLDER / "source-da49331.tar.xz",
     "20ec03c": FOLDER / "source-20ec03c.tar.xz",
+    "ad64d92": FOLDER / "source-ad64d92.tar.xz",
 }
 WEIGHTS: dict[str, str] = json.loads((FOLDER / "store-format-1.json").read_text())
 """By session; the finished one first."""

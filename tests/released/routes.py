@@ -1,4 +1,4 @@
-"""A request to each released HTTP route, and the form of the responses. ``routes.json`` has those of commit ``20ec03c``."""
+"""A request to each released HTTP route, and the form of the responses."""
 
 from __future__ import annotations
 
@@ -6,20 +6,24 @@ import json
 import re
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 _SHORT = {"model": "current", "max_tokens": 4, "temperature": 0}
 _COMPLETION = {**_SHORT, "prompt": "import ", "logprobs": 0}
 _CHAT = {**_SHORT, "messages": [{"role": "user", "content": "a"}], "logprobs": True, "top_logprobs": 1}
+_RESPONSE = {"model": "current", "input": "a", "max_output_tokens": 16, "temperature": 0}
 _STREAM = {"stream": True, "stream_options": {"include_usage": True}}
 REQUESTS: dict[str, dict[str, Any] | None] = {
     "/healthz": None,
     "/v1/models": None,
-    "/v1/models/first-release": None,
+    "/v1/models/NAME": None,
     "/v1/completions": _COMPLETION,
     "/v1/completions, streamed": _COMPLETION | _STREAM,
     "/v1/chat/completions": _CHAT,
     "/v1/chat/completions, streamed": _CHAT | _STREAM,
+    "/v1/responses": _RESPONSE,
+    "/v1/responses, streamed": _RESPONSE | {"stream": True},
     "/tokenize": {"model": "current", "prompt": "import ", "return_token_strs": True},
     "/detokenize": {"model": "current", "tokens": [105, 109]},
     "/tokenizer_info": None,
@@ -30,20 +34,30 @@ _BY_TOKEN = ".logprobs.top_logprobs[]"
 """In a completion, the keys of this object are tokens, which depend on the CPU."""
 
 
-def forms(address: str) -> dict[str, list[str]]:
-    """Per request: the media type of the response, and its JSON keys with their types, or its metrics."""
-    found = {}
-    for name, body in REQUESTS.items():
-        data = None if body is None else json.dumps(body).encode()
-        with urllib.request.urlopen(f"http://{address}{name.partition(',')[0]}", data) as response:
-            media, text = response.headers.get_content_type(), response.read().decode()
-        if media == "text/plain":
-            parts = re.findall(r"^# TYPE (.*)", text, re.MULTILINE)
-        else:
-            values = re.findall(r"^data: (\{.*)", text, re.MULTILINE) if media == "text/event-stream" else [text]
-            parts = [key for value in values for key in _keys(json.loads(value), "")]
-        found[name] = sorted({media, *parts})
-    return found
+def forms(address: str, release: str) -> dict[str, list[str]]:
+    """The :func:`form` of a gateway's response to each request."""
+    paths = {name: name.partition(",")[0].replace("NAME", release) for name in REQUESTS}
+    return {name: form(f"http://{address}{paths[name]}", body) for name, body in REQUESTS.items()}
+
+
+def form(url: str, body: dict[str, Any] | None = None) -> list[str]:
+    """The media type of a response, and its JSON keys with their types, or its metrics with their types and labels."""
+    with urllib.request.urlopen(url, None if body is None else json.dumps(body).encode()) as response:
+        media, text = response.headers.get_content_type(), response.read().decode()
+    if media == "text/plain":
+        parts = re.findall(r"^# TYPE (.*)", text, re.MULTILINE)
+        for metric, labels in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
+            parts += [f"{metric}{{{label}}}" for label in re.findall(r'(\w+)="', labels)]
+    else:
+        values = re.findall(r"^data: (\{.*)", text, re.MULTILINE) if media == "text/event-stream" else [text]
+        parts = [key for value in values for key in _keys(json.loads(value), "")]
+    return sorted({media, *parts})
+
+
+def gone(file: Path, found: dict[str, list[str]]) -> dict[str, set[str]]:
+    """The parts of the released forms in ``file`` that the ``found`` ones lack."""
+    released = json.loads(file.read_text())
+    return {name: missing for name, parts in released.items() if (missing := set(parts) - set(found[name]))}
 
 
 def _keys(value: object, path: str) -> Iterator[str]:

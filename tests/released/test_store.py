@@ -9,16 +9,20 @@ import os
 import tarfile
 from collections.abc import Mapping
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import numpy as np
 import pytest
+from typer.testing import CliRunner
 
 import dcnr
+from dcnr.cli.main import app
 from dcnr.config import LIMITS
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.log import record_key
 from dcnr.transport.grpc.client import OrchestratorClient
+from tests.metrics.scraping import free_address, get
 from tests.model.test_node_packages import install
 from tests.released import FOLDER, STORE, WEIGHTS, requests, routes
 
@@ -83,13 +87,58 @@ def test_a_store_of_version_0_2_goes_on_behind_the_same_http_routes(tmp_path: Pa
         text = "".join(client.generate(finished, "import ", 8, 0.0, 1.0, 1))
         assert "".join(client.generate("current", "import ", 8, 0.0, 1.0, 1)) == text != ""
 
-        found = routes.forms(local.gateways[0].address)
-        released = json.loads((FOLDER / "routes.json").read_text())
-        assert released.keys() == found.keys()
-        assert {name: gone for name, form in released.items() if (gone := set(form) - set(found[name]))} == {}
+        assert routes.gone(FOLDER / "routes.json", routes.forms(local.gateways[0].address, "first-release")) == {}
 
         run = client.session(suspended)
         assert run.info().committed_step == 28
         run.resume()
         assert next(event.step for event in run.events(28) if isinstance(event, dcnr.StepDone)) == 29
         run.stop()
+
+
+def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metrics(tmp_path: Path) -> None:
+    store = tmp_path / "store"
+    with tarfile.open(FOLDER / "store-ad64d92.tar.gz") as archive:
+        archive.extractall(store, filter="data")
+    weights, person = (json.loads((FOLDER / name).read_text()) for name in ("store-ad64d92.json", "person.json"))
+    (store / f"people/directory/{4:020}").write_text(person["entry"])
+    metrics = {"orchestrator": free_address(), "pnode": free_address()}
+    local = LocalNetwork(
+        tmp_path / "home",
+        1,
+        store=str(store),
+        mirror=str(tmp_path / "mirror"),
+        gateway=("--listen", "127.0.0.1:0"),
+        metrics=[("--metrics", address) for address in metrics.values()],
+    )
+    with local, dcnr.connect(local.address) as client:
+        assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
+        releases = {one.release.name: one.current for one in client.releases()}
+        assert releases == {"base": False, "club-v1": True, "more-step-12": False}
+
+        assert [one.name for one in client.people()] == ["tester", "author", "ada"]
+        vote = {"outcome": "open", "candidate": "more-step-12", "current": "club-v1", "ballots_left": 40}
+        assert vote.items() <= client.tally().items()
+        export = ["data", "export", "community", str(tmp_path / "out"), "--network", local.address]
+        assert CliRunner().invoke(app, export).exit_code == 0
+        submissions = map(json.loads, (tmp_path / "out/preferences/train.jsonl").read_text().splitlines())
+        assert sorted(one["chosen"][0]["content"] for one in submissions) == ["It is 2.", "It is 3.", "It is 4."]
+
+        gateway, link = local.gateways[0].address, urlsplit(person["link"])
+        assert "<script" in get(gateway, link.path)
+        key = {"Authorization": f"Bearer {link.fragment.removeprefix('key=')}"}
+        assert [model["id"] for model in json.loads(get(gateway, "/v1/models", **key))["data"]] == ["current"]
+        request = {"model": "current", "prompt": "<|im_start|>user\n7+1", "max_tokens": 12, "temperature": 0}
+        answer = json.loads(get(gateway, "/v1/completions", json.dumps(request).encode(), **key))
+        # The int8 kernels give the same bits on every CPU.
+        assert (answer["choices"][0]["text"], answer["system_fingerprint"]) == ("It 2.", "c0fa9a384c54-f4a903751bc3")
+        found = routes.forms(gateway, "club-v1")
+
+        _, suspended = weights
+        run = client.session(suspended)
+        assert run.info().committed_step == 12
+        run.resume()
+        assert next(event.step for event in run.events(12) if isinstance(event, dcnr.StepDone)) == 13
+        found |= {role: routes.form(f"http://{address}/metrics") for role, address in metrics.items()}
+        run.stop()
+    assert routes.gone(FOLDER / "routes-ad64d92.json", found) == {}

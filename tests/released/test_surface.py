@@ -42,7 +42,10 @@ STARTED = (
     "dcnr.cli.processes.fork_server",
     "dcnr.cli.processes.verify_child",
     "dcnr.gateway.chat.rendering",
+    "dcnr.inference.chat.rendering",
+    "dcnr.inference.constraints.compilation",
     "dcnr.roles.contributing",
+    "dcnr.roles.gpu",
     "dcnr.roles.serving",
 )
 """Modules that the processes of released versions start with ``python -m``."""
@@ -104,7 +107,7 @@ def of_node_types() -> Iterator[str]:
 
 def test_no_released_public_name_is_gone() -> None:
     released = set(SURFACE.read_text().splitlines())
-    assert len(released) == 1261
+    assert len(released) == 1544
     assert not released - {*library(), *commands(typer.main.get_command(app), "dcnr")}
 
 
@@ -160,9 +163,10 @@ def test_a_former_module_name_runs_as_a_program() -> None:
     assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)
 
 
-def test_limits_can_be_read_and_set_by_their_released_names() -> None:
+@pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
+def test_limits_can_be_read_and_set_by_their_released_names(release) -> None:
     """``AsyncClient`` takes them as an argument."""
-    with tarfile.open(SOURCES["20ec03c"]) as archive:
+    with tarfile.open(SOURCES[release]) as archive:
         names = re.findall(r"^    (\w+): ", archive.extractfile("src/dcnr/config.py").read().decode(), re.MULTILINE)
     assert len(names) > 200
     for name in names:
