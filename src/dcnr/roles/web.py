@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import logging
+import os
 import socket
 import ssl
 from collections.abc import Generator, Iterator
@@ -17,6 +19,8 @@ from dcnr.roles.process import host_of, is_loopback
 if TYPE_CHECKING:
     import uvicorn
     from starlette.applications import Starlette
+
+logger = logging.getLogger(__name__)
 
 
 @contextlib.contextmanager
@@ -57,8 +61,32 @@ def address_of(listen: str, listener: socket.socket) -> str:
 
 
 def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
-    """Loads a certificate chain and its private key, by default from the same PEM file. Raises :class:`UsageError`."""
+    """Loads a certificate chain and its private key, by default from the same PEM file. Raises :class:`UsageError`.
 
+    Each handshake uses the newest files that fit together, so a renewal may replace them in any order.
+    """
+
+    def contents() -> list[bytes | None]:
+        return [path.read_bytes() if os.access(path, os.R_OK) else None for path in (certificate, key or certificate)]
+
+    def on_handshake(connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, first: ssl.SSLContext) -> None:
+        nonlocal tried, newest
+        try:
+            if tried != (found := contents()):
+                tried = found
+                newest = _load_certificate(certificate, key)
+                logger.info("serving the certificate in %s", certificate)
+        except (UsageError, OSError) as error:
+            logger.warning("still serving the previous certificate: %s", error)
+        connection.context = newest
+
+    tried: list[bytes | None] = []
+    context = newest = _load_certificate(certificate, key)
+    context.sni_callback = on_handshake  # OpenSSL also calls it for a client that names no server.
+    return context
+
+
+def _load_certificate(certificate: Path, key: Path | None) -> ssl.SSLContext:
     def no_password() -> str:
         raise UsageError(f"{key or certificate}: the private key is encrypted, expected one without a passphrase")
 
