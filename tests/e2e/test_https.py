@@ -1,36 +1,25 @@
 """A real gateway with a certificate and a public address, and the warning without one."""
 
-import datetime
 import json
 import ssl
 import urllib.error
 import urllib.request
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 from typer.testing import CliRunner
 
 from dcnr.cli.gateway import Exposure
 from dcnr.cli.main import app
 from dcnr.errors import UsageError
 from dcnr.runtime.supervisor import LocalNetwork
+from tests.gateway.proxies import write_certificate
 
 PUBLIC = "https://chat.example.org/club"
 
 
 @pytest.fixture
 def files(tmp_path):
-    """A self-signed certificate for localhost, and its key."""
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=localhost")
-    valid = datetime.datetime(2000, 1, 1), datetime.datetime(2100, 1, 1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *valid)
-    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False)
-    pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
-    (tmp_path / "cert.pem").write_bytes(certificate.sign(key, hashes.SHA256()).public_bytes(pem))
-    (tmp_path / "key.pem").write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain))
-    return tmp_path / "cert.pem", tmp_path / "key.pem"
+    return write_certificate(tmp_path)
 
 
 def test_a_personal_link_names_the_public_address_and_its_key_works_over_https(files, tmp_path):

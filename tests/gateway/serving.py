@@ -144,12 +144,12 @@ class Network:
 
 @asynccontextmanager
 async def served(
-    model: Model, access: Access = LOCAL, watched: Any = None, calls: Any = None, **limits: Any
+    model: Model, access: Access = LOCAL, watched: Any = None, calls: Any = None, tls: Any = None, **limits: Any
 ) -> AsyncIterator[str]:
     """The address of a gateway in this process. ``calls``: the orchestrator for people."""
     changed = replace(Limits(), **limits)
     people = calls and People(calls, read_upload, changed)
-    server = server_of(application(Network(model), access, changed, watched, people), changed)
+    server = server_of(application(Network(model), access, changed, watched, people), changed, tls)
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         serving = asyncio.create_task(server.serve([listener]))
         try:

@@ -57,6 +57,21 @@ async def test_web_pages_of_others_cannot_ask_through_a_browser(headers, status)
         assert response.status == status
 
 
+@pytest.mark.parametrize(
+    "header", ["Forwarded", "X-Forwarded-For", "x-forwarded-proto", "X-Real-IP", "Via", "CF-Connecting-IP"]
+)
+async def test_a_forwarded_request_is_the_owners_only_with_a_key(header):
+    for access, key, status in (
+        (Access(hosts=frozenset()), "", 401),
+        (Access(hosts=frozenset()), "unused", 401),
+        (Access(hosts=frozenset(), keys=("own",)), "own", 200),
+    ):
+        headers = {header: "192.0.2.7"} | ({"Authorization": f"Bearer {key}"} if key else {})
+        async with asked(Model(), access) as session, session.get("/v1/models", headers=headers) as response:
+            assert response.status == status
+            assert status == 200 or "--public-url" in await response.text()
+
+
 async def test_large_bodies_are_refused_before_they_are_read():
     async def unending():
         while True:

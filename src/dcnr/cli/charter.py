@@ -142,6 +142,7 @@ def new(
         test=test,
         approvals=APPROVALS if approvals is None else approvals,
         vote=bool(vote),
+        gateway_keys=True,
     )
     draft = _signed(charter, ())
     path = _write_new(output or Path("charter.json"), draft)

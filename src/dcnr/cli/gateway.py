@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +24,8 @@ if TYPE_CHECKING:
 
 KEYS = "api-keys"
 """Name of the file with API keys in a gateway's home folder."""
+_ACCESS = "local-access"
+"""Name of the file in its home folder in which the gateway of `dcnr up` reports its :class:`~dcnr.roles.local_access.LocalAccess`."""
 AllowOriginOption = Annotated[
     str,
     typer.Option(
@@ -38,7 +42,9 @@ PublicUrlOption = Annotated[
 ]
 TlsCertOption = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", help="Serve HTTPS with this certificate chain (PEM). It is read at the start."),
+    typer.Option(
+        metavar="FILE", help="Serve HTTPS with this certificate chain (PEM). It is read again when it changes."
+    ),
 ]
 TlsKeyOption = Annotated[
     Path | None, typer.Option(metavar="FILE", help="The certificate's private key (PEM). Default: in the same file.")
@@ -48,7 +54,7 @@ ApiKeyFileOption = Annotated[
     typer.Option(
         metavar="FILE",
         help="API keys, one per line. A missing file is created with a new key, which is printed. Default: api-keys in the gateway's "
-        "home folder, and no keys if only this machine reaches the address.",
+        "home folder, and no keys if only this machine reaches the address and the network is no community.",
     ),
 ]
 ServePrecisionOption = Annotated[
@@ -170,6 +176,42 @@ def open_keys(url: str, file: Path | None) -> tuple[str, ...]:
     return keys
 
 
+class CommunityKeys:
+    """The API keys in the folder ``home`` of a gateway on loopback, which it needs if its community demands them."""
+
+    def __init__(self, home: Path) -> None:
+        self._file, self._report = home / KEYS, home / _ACCESS
+        self._is_new = not self._file.exists()
+
+    def open(self, url: str, access: str) -> tuple[str, ...]:
+        """Returns the keys that ``access`` demands, and tells the user, or else `dcnr up`. Raises :class:`Unavailable`, ``OSError``."""
+        from dcnr.roles.local_access import LocalAccess
+        from dcnr.roles.process import supervised
+        from dcnr.runtime.keys import open_api_keys
+
+        keys = open_api_keys(self._file)[0] if access == LocalAccess.KEYED else ()
+        if supervised():
+            self._report.write_text(access)
+        elif access == LocalAccess.KEYLESS:
+            warn(
+                f"warning: {url} needs no key, because this community was founded before gateways did. A reverse proxy on this machine "
+                f"would give everybody the owner's rights. To demand a key, add --api-key-file {shlex.quote(str(self._file))}"
+            )
+        elif keys and (
+            self._is_new or sys.stderr.isatty()
+        ):  # A service's log does not get the key again at each start.
+            warn(f"API key for {url}, kept in {self._file}:  {keys[0]}")
+            warn(f"this link opens the dashboard with it:  {url}/#key={keys[0]}")
+        elif keys:
+            warn(f"{url} needs an API key, which is kept in {self._file}")
+        return keys
+
+    def tell_reported(self, url: str) -> None:
+        """Tells the user of `dcnr up` what its gateway has reported."""
+        with suppress(FileNotFoundError):
+            self.open(url, self._report.read_text())
+
+
 @command
 @headings({"Access": "listen public_url tls_cert tls_key api_key_file allow_host allow_origin"})
 def gateway(
@@ -177,7 +219,7 @@ def gateway(
         str,
         typer.Option(
             metavar="ADDR",
-            help="Address to listen on, as HOST:PORT. If other machines reach it, requests need an API key.",
+            help="Address to listen on, as HOST:PORT. If other machines reach it, or in a community, requests need an API key.",
         ),
     ] = "127.0.0.1:8000",
     public_url: PublicUrlOption = "",
@@ -213,6 +255,7 @@ def gateway(
         listen=listen,
         home=folder,
         keys=keys,
+        keys_for=CommunityKeys(folder).open,
         hosts=parse_names(allow_host),
         origins=origins,
         precision=serve_precision,

@@ -10,7 +10,15 @@ import typer
 
 from dcnr.cli.chat import CONTEXT, default_model, running_network
 from dcnr.cli.connection import state_folder
-from dcnr.cli.gateway import KEYS, ApiKeyFileOption, Exposure, ServePrecisionOption, check_precision, open_keys
+from dcnr.cli.gateway import (
+    KEYS,
+    ApiKeyFileOption,
+    CommunityKeys,
+    Exposure,
+    ServePrecisionOption,
+    check_precision,
+    open_keys,
+)
 from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.parsing import parse_listen
@@ -32,7 +40,10 @@ def serve(
         ),
     ] = "",
     host: Annotated[
-        str, typer.Option(help="Address to listen on. If other machines reach it, requests need an API key.")
+        str,
+        typer.Option(
+            help="Address to listen on. If other machines reach it, or in a community, requests need an API key."
+        ),
     ] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65535, help="Port to listen on; 0 = any free one.")] = 8000,
     api_key_file: ApiKeyFileOption = None,
@@ -75,6 +86,7 @@ def serve(
             listen=listen,
             home=state / "serve" / f"{host}-{port or os.getpid()}",
             keys=keys,
+            keys_for=CommunityKeys(state / "gateway").open,
             precision=serve_precision,
             model=target,
             warn=warn,

@@ -17,6 +17,8 @@ from dcnr.cli.flags import headings
 from dcnr.cli.gateway import (
     KEYS,
     AllowOriginOption,
+    ApiKeyFileOption,
+    CommunityKeys,
     Exposure,
     PublicUrlOption,
     TlsCertOption,
@@ -90,7 +92,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 @headings(
     {
         "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",
-        "OpenAI-compatible API and dashboard": "http public_url tls_cert tls_key allow_origin",
+        "OpenAI-compatible API and dashboard": "http public_url tls_cert tls_key api_key_file allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
         "Monitoring": "metrics",
@@ -162,6 +164,7 @@ def up(
     public_url: PublicUrlOption = "",
     tls_cert: TlsCertOption = None,
     tls_key: TlsKeyOption = None,
+    api_key_file: ApiKeyFileOption = None,
     metrics: Annotated[
         str | None,
         typer.Option(
@@ -198,18 +201,20 @@ def up(
             f"{option}: `dcnr up` starts one orchestrator of a community. Start further ones with `dcnr orchestrator`, after "
             "adding their keys to the charter"
         )
-    gateway_keys = folder / "gateway" / KEYS
+    key_file, community_keys = api_key_file and api_key_file.absolute(), CommunityKeys(folder / "gateway")
     gateway: tuple[str, ...] = ()
     passed = {
         "--allow-origin": ",".join(parse_origins(allow_origin)),
         "--public-url": public_url,
         "--tls-cert": tls_cert and tls_cert.absolute(),
         "--tls-key": tls_key and tls_key.absolute(),
+        "--api-key-file": key_file,
     }
     exposure = None
     if http is not None:
         exposure = Exposure.of(parse_listen(http, "--http"), public_url, tls_cert, tls_key)
-        passed |= {"--listen": exposure.listen, "--api-key-file": gateway_keys if exposure.needs_keys else None}
+        key_file = key_file or (folder / "gateway" / KEYS if exposure.needs_keys else None)
+        passed |= {"--listen": exposure.listen, "--api-key-file": key_file}
         gateway = tuple(word for option, value in passed.items() if value for word in (option, str(value)))
     elif given := [option for option, value in passed.items() if value]:
         raise UsageError(f"{given[0]} needs --http")
@@ -238,11 +243,13 @@ def up(
     )
     folder.mkdir(parents=True, exist_ok=True)
     if exposure is not None:
-        open_keys(exposure.url(exposure.listen), gateway_keys if exposure.needs_keys else None)
+        open_keys(exposure.url(exposure.listen), key_file)
     if detach:
         detach_network(context)
         if exposure is not None:
             say(exposure.offers(exposure.listen))
+            if key_file is None:
+                community_keys.tell_reported(exposure.url(exposure.listen))
         return
     sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
@@ -256,6 +263,8 @@ def up(
             say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
         if exposure is not None:
             say(exposure.offers(net.gateways[0].address))
+            if key_file is None:
+                community_keys.tell_reported(exposure.url(net.gateways[0].address))
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")
         restarter = Restarter(net, warn)
         while True:

@@ -8,8 +8,8 @@ import hashlib
 import hmac
 import ipaddress
 from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
@@ -25,19 +25,45 @@ from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
 
+_FORWARDING = (
+    "forwarded",
+    "x-forwarded",
+    "x-original-",
+    "via",
+    "x-real-ip",
+    "x-client-ip",
+    "true-client-ip",
+    "cf-connecting-ip",
+)
+"""Beginnings of the names of the headers that reverse proxies and tunnels add."""
+_NO_KEY = (
+    "expected an API key of this gateway: `Authorization: Bearer KEY`. Its owner finds one in the file that the gateway names at its "
+    "start, and `dcnr people add` makes keys for others"
+)
+_FORWARDED = (
+    "a proxy has forwarded this request, so it needs a key, but this server was started without keys. Start a gateway with "
+    "--public-url URL or --api-key-file FILE, and metrics with --metrics-key-file FILE"
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """The gateway's access policy: API keys, host names and origins."""
 
     keys: tuple[str, ...] = ()
-    """API keys, of which a request needs one; () = no request does."""
+    """API keys, of which a request needs one; () = only a forwarded request does."""
+    later_keys: Callable[[], Awaitable[tuple[str, ...]]] | None = None
+    """Returns ``keys``, where they depend on the network. Raises :class:`DCNRError` while they are not known."""
     hosts: frozenset[str] | None = None
     """Allowed host names beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
     origins: frozenset[str] = frozenset()
     """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
     public_url: str = ""
     """The address at which others reach the gateway, without a trailing slash; '' = not given."""
+
+    def needs_key(self, headers: Headers) -> bool:
+        """Whether a request needs a key. A proxy connects from this machine, but its clients may be anywhere."""
+        return bool(self.keys or self.later_keys) or any(name.startswith(_FORWARDING) for name in headers)
 
     def is_same_origin(self, headers: Headers) -> bool:
         """Whether a request comes from a page of this gateway, or from a program that is no browser."""
@@ -53,9 +79,9 @@ class Access:
     def refusal(self, headers: Headers, *, public: bool = False, personal: bool = False) -> Response | None:
         """The response that refuses a request with these headers, or ``None``. ``public``: it needs no key, but must not have a wrong one.
         ``personal``: it has a personal key, which the caller checks."""
-        checked = self.keys and not personal and (not public or "authorization" in headers)
+        checked = self.needs_key(headers) and not personal and (not public or "authorization" in headers)
         if checked and not self.has_key(_bearer(headers)):
-            return refusal(NotAdmitted("expected an API key of this gateway: `Authorization: Bearer KEY`"))
+            return refusal(NotAdmitted(_NO_KEY if self.keys else _FORWARDED))
         host, origin = headers.get("host", ""), headers.get("origin")
         if self.hosts is None:
             return None
@@ -145,10 +171,11 @@ class RequestGuard:
         response = _TrackedSend(send, self._limits.client_patience_s, admission.close)
         headers = Headers(scope=scope)
         try:
-            refused, caller = await self._authorize(scope, headers, admission)
+            access = await self._access_to(scope["path"], headers)
+            refused, caller = await self._authorize(access, scope, headers, admission)
         except DCNRError as error:
             refused, caller = refusal(error), None
-        keyed = refused is None and (not self._access.keys or "authorization" in headers)
+        keyed = refused is None and (not access.needs_key(headers) or "authorization" in headers)
         self._open[keyed] += 1
         self._metrics.open.inc()
         try:
@@ -172,13 +199,20 @@ class RequestGuard:
             path = self._metrics.known(scope["path"])
             self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
 
+    async def _access_to(self, path: str, headers: Headers) -> Access:
+        """Returns the access policy with its keys. The dashboard's files do not wait for them, so that the page can say what is wrong."""
+        is_file = path in self._public and not path.startswith("/api/") and "authorization" not in headers
+        if self._access.later_keys is None or is_file:
+            return self._access
+        return replace(self._access, keys=await self._access.later_keys(), later_keys=None)
+
     async def _authorize(
-        self, scope: Scope, headers: Headers, admission: contextlib.ExitStack
+        self, access: Access, scope: Scope, headers: Headers, admission: contextlib.ExitStack
     ) -> tuple[Response | None, Caller | None]:
         """Returns the request's refusal, or its person, for whom it stays open until ``admission`` closes. Raises :class:`DCNRError`."""
         key, public = _bearer(headers), scope["path"] in self._public
-        keys = self._keys if key.startswith(KEY_PREFIX) and not self._access.has_key(key) else None
-        refused = self._access.refusal(headers, public=public, personal=keys is not None)
+        keys = self._keys if key.startswith(KEY_PREFIX) and not access.has_key(key) else None
+        refused = access.refusal(headers, public=public, personal=keys is not None)
         if refused is not None or keys is None:
             return refused, None
         if (caller := await keys.authenticate(key)) is None:

@@ -10,11 +10,14 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
+from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import host_of, is_loopback, process_in, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of
 
@@ -35,6 +38,7 @@ def run_gateway(
     listen: str,
     home: Path,
     keys: tuple[str, ...] = (),
+    keys_for: Callable[[str, LocalAccess], tuple[str, ...]] = lambda url, access: (),
     hosts: Iterable[str] = (),
     origins: Iterable[str] = (),
     precision: str = "",
@@ -46,7 +50,8 @@ def run_gateway(
 ) -> None:
     """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
 
-    ``keys``: API keys, of which every request needs one; () = none does. ``hosts``: further host names that clients may use if ``listen``
+    ``keys``: API keys, of which every request needs one; without them, ``keys_for`` returns those that the network demands at the
+    gateway's URL. ``hosts``: further host names that clients may use if ``listen``
     is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``.
     ``public_url``: the address in personal links. ``tls``: serve HTTPS with this certificate. ``model``: the default model, which is
     kept loaded; '' = ``current``, loaded on demand. ``ready`` is called with the address, unless this is a child of `dcnr up`.
@@ -69,13 +74,14 @@ def run_gateway(
         allowed = frozenset(name.lower() for name in names) if is_loopback(host) else None
         access = Access(keys=keys, hosts=allowed, origins=frozenset(origins), public_url=public_url)
         url = public_url or reachable_url("https" if tls else "http", address)
-        asyncio.run(_serve(network, listener, access, precision, url, tls, model, warn, announce))
+        asyncio.run(_serve(network, listener, access, keys_for, precision, url, tls, model, warn, announce))
 
 
 async def _serve(
     network: str,
     listener: socket.socket,
     access: Access,
+    keys_for: Callable[[str, LocalAccess], tuple[str, ...]],
     precision: str,
     url: str,
     tls: ssl.SSLContext | None,
@@ -99,6 +105,8 @@ async def _serve(
         people = People(client, _read_examples, client.limits)
         if model:
             await models.keep_loaded(model)
+        local = LocalKeys(client, lambda found: keys_for(url, found))
+        access = access if access.keys else replace(access, later_keys=local.get)
         server = server_of(application(models, access, watched=watch, people=people, default_model=model), tls=tls)
 
         def end(number: int) -> None:
@@ -107,14 +115,20 @@ async def _serve(
 
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, end, number)
-        announcing = asyncio.create_task(_announce(client, url, public=bool(access.public_url)))
-        await asyncio.wait({announcing}, timeout=_ANNOUNCE_WAIT_S)
+        tasks = {asyncio.create_task(_announce(client, url, public=bool(access.public_url)))}
+        await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S)
+        if not access.keys:
+            tasks.add(asyncio.create_task(local.watch()))
+            if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.
+                with suppress(Unavailable):
+                    await local.get()
         ready()  # Connections wait until the server accepts them.
         try:
             await server.serve(sockets=[listener])
         finally:
-            announcing.cancel()
-            await asyncio.wait({announcing})
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
 
 
 async def _announce(client: Requests, url: str, *, public: bool) -> None:

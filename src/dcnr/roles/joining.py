@@ -173,6 +173,7 @@ def _private_charter(folder: HomeFolder, founder: Path) -> bytes:
         orchestrators=(folder.key.key.hex(),),
         producers=(governor,),
         operators=(governor,),
+        gateway_keys=True,
     )
     return seal(charter.to_bytes(), signer)
 

@@ -99,6 +99,8 @@ class Charter:
     """Number of other people who must approve a submitted example."""
     vote: bool = False
     """Whether a release must win a vote to become the current one."""
+    gateway_keys: bool = False
+    """Whether gateways need an API key on loopback too. Only the first version counts, because older programs drop the field from later ones."""
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
@@ -123,6 +125,7 @@ class Charter:
             | ({"test": True} if self.test else {})
             | ({"approvals": self.approvals} if self.approvals != APPROVALS else {})
             | ({"vote": True} if self.vote else {})
+            | ({"gateway_keys": True} if self.gateway_keys else {})
         )
 
 
@@ -155,6 +158,7 @@ def read_charter(payload: bytes) -> Charter:
             test=_test(value),
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
             vote="vote" in value and _flag(value, "vote"),
+            gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
         )
         if not charter.threshold <= len(charter.keys) <= KEYS_MOST:
             raise ValueError(

@@ -1,0 +1,98 @@
+"""Which gateways on loopback need a key, with real commands and a bare nginx."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from contextlib import contextmanager
+
+import pytest
+
+from dcnr.runtime.keys import open_key
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.system.charter_files import seal, to_file
+from dcnr.trust.charter import Charter
+from tests.gateway.proxies import BARE, free_port, nginx
+from tests.waiting import until
+
+PRIVATE = ("/v1/models", "/api/v1/releases", "/api/v1/datasets", "/metrics")
+
+
+def get(address, path, key="", **headers):
+    headers |= {"Authorization": f"Bearer {key}"} if key else {}
+    try:
+        response = urllib.request.urlopen(urllib.request.Request(f"http://{address}{path}", headers=headers))
+    except urllib.error.HTTPError as refusal:
+        response = refusal
+    with response:
+        return response.status, response.read().decode()
+
+
+@contextmanager
+def command(tmp_path, *words):
+    """Runs a command. Yields a function that waits for a pattern in its output."""
+    log, environment = tmp_path / f"{words[0]}.log", os.environ | {"XDG_STATE_HOME": str(tmp_path / "state")}
+    words = (sys.executable, "-m", "dcnr.cli.main", *map(str, words))
+    with log.open("w") as out, subprocess.Popen(words, stdout=out, stderr=out, env=environment) as process:
+
+        def printed(pattern):
+            until(lambda: re.search(pattern, log.read_text()) or process.poll() is not None)
+            found = re.search(pattern, log.read_text())
+            assert found, log.read_text()
+            return found[1]
+
+        try:
+            yield printed
+        finally:
+            process.terminate()
+
+
+def test_a_bare_proxy_opens_nothing_of_a_new_community(tmp_path):
+    with LocalNetwork(tmp_path / "network", 0, community=True, gateway=("--listen", "127.0.0.1:0")) as local:
+        key, port = (local.gateways[0].home / "api-keys").read_text().strip(), free_port()
+        proxy = f"127.0.0.1:{port}"
+        with nginx(BARE, tmp_path, port, local.gateways[0].address):
+            for path in PRIVATE:
+                assert [get(proxy, path, given)[0] for given in ("", "unused", key)] == [401, 401, 200], path
+            assert json.loads(get(proxy, "/api/v1/state")[1]).keys() == {"keyed", "totals", "unix_s"}
+        assert key not in local.gateways[0].log_text()
+
+
+def test_a_separate_gateway_follows_its_network_and_opens_nothing_before_it_knows_it(tmp_path):
+    listen = f"127.0.0.1:{free_port()}"
+    with command(tmp_path, "gateway", "--listen", "127.0.0.1:0", "--network", listen) as printed:
+        address = printed(r"dashboard is at http://(\S+)/ ")
+        assert [get(address, path)[0] for path in ("/", "/healthz", "/metrics")] == [200, 200, 503]
+        with LocalNetwork(tmp_path / "network", 0, listen=listen):
+            until(lambda: get(address, "/v1/models", "unused")[0] == 200)
+            assert get(address, "/api/v1/releases", **{"X-Forwarded-For": "192.0.2.7"})[0] == 401
+            assert '"keyed":false' in get(address, "/api/v1/state", Via="1.1 proxy")[1]
+        with command(tmp_path, "orchestrator", "--listen", "127.0.0.1:0", "--commands", listen):
+            key = printed(r"/#key=(\S+)")
+            assert (tmp_path / "state/dcnr/gateway/api-keys").read_text() == f"{key}\n"
+            assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
+
+
+@pytest.mark.parametrize("keyed", [True, False], ids=["new", "founded by an earlier version"])
+def test_up_tells_the_key_or_how_to_demand_one(keyed, tmp_path):
+    home, file = tmp_path / "home", tmp_path / "charter.json"
+    (home / "orchestrator").mkdir(parents=True)
+    signer = open_key(home / "orchestrator" / "key")
+    keys = (signer.key.hex(),)
+    charter = Charter(name="club", keys=keys, orchestrators=keys, gateway_keys=keyed).to_bytes()
+    assert (b"gateway_keys" in charter) == keyed
+    file.write_bytes(to_file([seal(charter, signer)]))
+    options = ("--pnodes", 1, "--listen", "127.0.0.1:0", "--pnode-ports", free_port(), "--charter", file)
+    with command(tmp_path, "up", *options, "--home", home, "--http", "127.0.0.1:0") as printed:
+        address = printed(r"dashboard is at http://(\S+)/ ")
+        assert get(address, "/v1/models")[0] == (401 if keyed else 200)
+        if keyed:
+            assert get(address, "/v1/models", printed(rf"http://{address}/#key=(\S+)"))[0] == 200
+            return
+        advice = printed(r"warning: .* needs no key.* add (--api-key-file \S+)").split()
+    with command(tmp_path, "up", *options, "--home", home, "--http", "127.0.0.1:0", *advice) as printed:
+        address, key = printed(r"dashboard is at http://(\S+)/ "), printed(r"API key for .*:  (\S+)")
+        assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
