@@ -57,7 +57,7 @@ def logprobs_of(token: int, top: int) -> TokenLogprobs:
 class Model:
     """Says ``says`` and then ends, whatever it is asked."""
 
-    says: str | bytes = "Hello, world!"
+    says: str | Sequence[int] = "Hello, world!"
     context: int = 256
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)

@@ -1,21 +1,25 @@
 """The text of answers: stop texts, and characters of several tokens."""
 
 from contextlib import aclosing
+from functools import reduce
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.gateway.text_stream import CompletionParams, complete
+from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
+from dcnr.inference.chat.output import OutputFormat
+from dcnr.inference.chat.tools import CALL_FORMATS
 from dcnr.inference.detokenizer import StopStrings
 from dcnr.protocol.inference import Sampling
-from tests.gateway.serving import Model
+from tests.gateway.scripted import call
+from tests.gateway.serving import BEGIN, END, Model
 
 TEXTS = st.text("ab", min_size=1, max_size=4)
 
 
-async def parts(model: Model, *stop: str, max_tokens: int = 100):
-    question = CompletionParams(prompt=(97,), max_tokens=max_tokens, sampling=Sampling(), seed=None, stop=stop)
+async def parts(model: Model, *stop: str, max_tokens: int = 100, **more):
+    question = CompletionParams(prompt=(97,), max_tokens=max_tokens, sampling=Sampling(), seed=None, stop=stop, **more)
     async with aclosing(complete(model, question)) as found:
         return [part async for part in found]
 
@@ -70,3 +74,44 @@ async def test_a_stop_text_ends_the_work():
     model = Model(says="ab" * 1000)
     await parts(model, "ba")
     assert model.open == 0
+
+
+@pytest.mark.parametrize(
+    ("stop", "more", "expected"),
+    [
+        (BEGIN, {}, "a"),
+        (BEGIN, {"include_stop": True}, f"a{BEGIN}"),
+        (BEGIN, {"min_tokens": 2}, "ab"),
+        (BEGIN, {"skip_special": False}, "a"),
+        (f"{BEGIN}c", {}, "ab"),
+        (f"b{BEGIN}", {}, "a"),
+        (f"c{END}", {}, "ab"),
+        (f"c{END}d", {}, "abc"),
+        (f"{BEGIN}x", {"include_stop": True}, "abc"),
+        ("begin", {}, "abc"),
+    ],
+)
+async def test_a_stop_text_matches_the_special_tokens_that_it_names(stop, more, expected):
+    found = await parts(Model(says=[97, Model.begin, 98, Model.begin, 99]), stop, **more)
+    assert "".join(part.text for part in found) == expected
+
+
+async def test_a_stop_text_also_matches_a_special_token_that_is_spelled_out():
+    assert "".join(part.text for part in await parts(Model(says=f"a{BEGIN}b"), BEGIN)) == "a"
+
+
+@pytest.mark.parametrize(
+    ("answer", "stop", "expected"),
+    [
+        ("One.\n\nTwo.", "\n\n", ("So.\n\nYes.", "One.", 0)),
+        ("One. Two.", ".", ("So.\n\nYes.", "One", 0)),
+        (call("f", "{}"), "\n", ("So.\n\nYes.", "", 1)),
+        (call("f", "{}") * 2, "</tool_call>", ("So.\n\nYes.", "", 1)),
+        ("One.", "</think>", ("So.\n\nYes.\n", "", 0)),
+    ],
+)
+async def test_a_stop_text_ends_only_content_unless_it_names_a_marker(answer, stop, expected):
+    output = OutputFormat(reasoning=("<think>", "</think>"), calls=CALL_FORMATS[0], tools={"f": {}})
+    model = Model(says=f"<think>\nSo.\n\nYes.\n</think>\n\n{answer}")
+    whole = reduce(TextChunk.merged, await parts(model, stop, max_tokens=200, output=output))
+    assert (whole.reasoning, whole.text, len(whole.calls), whole.finish) == (*expected, "stop")

@@ -7,9 +7,9 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 
-from dcnr.gateway.ports import TextModel
+from dcnr.gateway.ports import TextModel, Tokenizer
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
-from dcnr.inference.detokenizer import Detokenizer
+from dcnr.inference.detokenizer import Detokenizer, StopStrings, named_special
 from dcnr.protocol.inference import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
 
 
@@ -97,23 +97,59 @@ class TextChunk:
         )
 
 
+class _CompletionText:
+    """Turns the tokens of one completion into reasoning, content and tool calls, up to its first stop string.
+
+    Stop strings are meant for the content. One that names a special token or a marker, such as ``</think>``, applies everywhere.
+    """
+
+    def __init__(self, tokenizer: Tokenizer, stop_tokens: Sequence[int], params: CompletionParams) -> None:
+        markers = [marker for marker in params.output.markers if len(marker) > 1]
+        names = (*named_special(tokenizer, params.stop).values(), *markers)
+        everywhere = [text for text in params.stop if any(name in text for name in names)]
+        self.detokenizer = Detokenizer(
+            tokenizer,
+            stop_tokens,
+            begins=params.begins,
+            stop=everywhere,
+            min_tokens=params.min_tokens,
+            include_stop=params.include_stop,
+            skip_special=params.skip_special,
+            markers=params.output.markers,
+        )
+        self.parser = OutputParser(params.output)
+        self._stops = StopStrings([text for text in params.stop if text not in everywhere], params.include_stop)
+        self._tokens_left, self._content_stopped = params.min_tokens, False
+        self.sent = 0
+        """Number of decoded characters that are neither held back for a stop string nor cut off by one."""
+
+    @property
+    def stopped(self) -> bool:
+        return self._content_stopped or self.detokenizer.stopped
+
+    def push(self, token: int) -> Parsed:
+        self._tokens_left -= 1
+        return self._parse(self.detokenizer.push(token), last=False)
+
+    def finish(self) -> Parsed:
+        """Ends the completion, and returns what was held back, with the tool calls."""
+        return Parsed() if self._content_stopped else self._parse(self.detokenizer.finish(), last=True)
+
+    def _parse(self, text: str, *, last: bool) -> Parsed:
+        parsed = self.parser.push(text, last=last)
+        content, self._content_stopped = self._stops.push(parsed.content, active=self._tokens_left < 0)
+        content += self._stops.held if last else ""
+        self.sent += len(text) - len(parsed.content) + len(content)
+        return parsed._replace(content=content)
+
+
 async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Requests one completion, and detokenizes it while it arrives."""
     if params.max_tokens == 0 and not params.prompt_logprobs:
         yield TextChunk(finish=LENGTH)
         return
     stop_tokens = tuple(dict.fromkeys((*(() if params.ignore_eos else model.ends), *params.stop_tokens)))
-    text = Detokenizer(
-        model.tokenizer,
-        stop_tokens,
-        begins=params.begins,
-        stop=params.stop,
-        min_tokens=params.min_tokens,
-        include_stop=params.include_stop,
-        skip_special=params.skip_special,
-        markers=params.output.markers,
-    )
-    parser = OutputParser(params.output)
+    text = _CompletionText(model.tokenizer, stop_tokens, params)
     chunks = model.stream(
         params.prompt,
         max_tokens=params.max_tokens,
@@ -126,23 +162,20 @@ async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator
         constraint=params.constraint,
     )
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
-    sent = 0
     async with aclosing(chunks):
         async for chunk in chunks:
             parts, count, reasoning_tokens = list[Parsed](), 0, 0
             for count, token in enumerate(chunk.tokens, 1):
                 if chunk.logprobs:
-                    held.append(ScoredToken(start=text.decoded, logprobs=chunk.logprobs[count - 1]))
-                was_reasoning = parser.reasoning
-                parts.append(parser.push(certain := text.push(token)))
-                sent += len(certain)
-                reasoning_tokens += was_reasoning or parser.reasoning
+                    held.append(ScoredToken(start=text.detokenizer.decoded, logprobs=chunk.logprobs[count - 1]))
+                was_reasoning = text.parser.reasoning
+                parts.append(text.push(token))
+                reasoning_tokens += was_reasoning or text.parser.reasoning
                 if text.stopped:
                     break
             if chunk.finish or text.stopped:
-                parts.append(parser.push(certain := text.finish(), last=True))
-                sent += len(certain)
-            scored = tuple(each for each in held if each.start < sent or (chunk.finish and not text.stopped))
+                parts.append(text.finish())
+            scored = tuple(each for each in held if each.start < text.sent or (chunk.finish and not text.stopped))
             del held[: len(scored)]
             yield TextChunk(
                 text="".join(part.content for part in parts),

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 
+_PLACEHOLDERS = range(0xD800, 0xE000)
+"""The surrogates, which no decoded text has. While stop strings are searched, they stand for the skipped tokens that those name."""
+
 
 class TextStream(Protocol):
     """Decodes token by token; returns a character as soon as its last byte has arrived."""
@@ -41,6 +44,12 @@ def decoded(tokenizer: Tokenizer, tokens: Sequence[int]) -> str:
     """The text of tokens from the middle of a text, with the names of special tokens."""
     stream = tokenizer.stream()
     return "".join(map(stream.push, tokens)) + stream.finish()
+
+
+def named_special(tokenizer: Tokenizer, texts: Sequence[str]) -> dict[int, str]:
+    """The special tokens whose names occur in ``texts``, by id."""
+    joined = "\0".join(texts)
+    return {token: name for token, name in tokenizer.special.items() if name in joined}
 
 
 class StopStrings:
@@ -85,11 +94,18 @@ class Detokenizer:
         markers: Collection[str] = (),
     ) -> None:
         """``begins``: the completion begins a text, where SentencePiece tokenizers drop a space. ``stop``: stop strings, which count
-        after ``min_tokens``. ``include_stop``: the stop string or token stays in the text. ``markers``: special tokens that are not
-        skipped."""
+        after ``min_tokens``, and also match skipped special tokens that they name. ``include_stop``: the stop string or token stays in
+        the text. ``markers``: special tokens that are not skipped."""
         special = (token for token, name in tokenizer.special.items() if skip_special and name not in markers)
         self._skipped = {*(() if include_stop else stop_tokens), *special}
-        self._stream, self._stops = tokenizer.stream(begins), StopStrings(stop, include_stop)
+        named = {token: name for token, name in named_special(tokenizer, stop).items() if token in self._skipped}
+        self._placeholders = dict(zip(named, map(chr, _PLACEHOLDERS), strict=False))
+        self._names = {ord(placeholder): named[token] for token, placeholder in self._placeholders.items()}
+        self._hidden, self._include_stop = dict.fromkeys(self._names), include_stop
+        with_placeholders = list(stop)
+        for code, name in sorted(self._names.items(), key=lambda item: -len(item[1])):
+            with_placeholders = [text.replace(name, chr(code)) for text in with_placeholders]
+        self._stream, self._stops = tokenizer.stream(begins), StopStrings([*{*stop, *with_placeholders}], include_stop)
         self._tokens_left = min_tokens
         self.decoded = 0
         """Number of the completion's characters decoded so far, including those held back because they may begin a stop string."""
@@ -99,13 +115,15 @@ class Detokenizer:
     def push(self, token: int) -> str:
         """Decodes the completion's next token. Returns the new text that cannot be part of a stop string any more."""
         self._tokens_left -= 1
+        if token in self._placeholders:
+            return self._certain("", self._placeholders[token])
         return "" if token in self._skipped else self._certain(self._stream.push(token))
 
     def finish(self) -> str:
         """Ends the completion, and returns the text that was held back as a possible stop string or an incomplete character."""
-        return "" if self.stopped else self._certain(self._stream.finish()) + self._stops.held
+        return "" if self.stopped else self._certain(self._stream.finish()) + self._stops.held.translate(self._hidden)
 
-    def _certain(self, text: str) -> str:
+    def _certain(self, text: str, placeholder: str = "") -> str:
         self.decoded += len(text)
-        certain, self.stopped = self._stops.push(text, active=self._tokens_left < 0)
-        return certain
+        certain, self.stopped = self._stops.push(text + placeholder, active=self._tokens_left < 0)
+        return certain.translate(self._names if self.stopped and self._include_stop else self._hidden)
