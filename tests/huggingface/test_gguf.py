@@ -129,6 +129,11 @@ def test_llama_cpp_gives_the_same_logits(case, tmp_path, record_property):
     assert ("Ollama" in str(weights.remarks)) == (case in ("qwen3, other yarn", "gemma 3, alternating"))
 
 
+def test_an_unscaled_gemma_3_says_so(tmp_path):
+    found = header(Weights("gemma3_text", num_hidden_layers=6, sliding_window=5).save(tmp_path))
+    assert (found["gemma3.rope.scaling.type"], found["gemma3.rope.scaling.factor"]) == ("none", 1.0)
+
+
 def test_q8_0_leaves_odd_rows_in_f16(tmp_path, monkeypatch):
     monkeypatch.setattr(gguf_file, "_CHUNK_VALUES", 1000)
     weights = Weights("gpt2", intermediate_size=40)

@@ -222,6 +222,10 @@ def _hyperparameters(architecture: str, spec: DecoderSpec) -> Metadata:
         values |= {"rope.scaling.type": rope.kind, "rope.scaling.factor": float(rope.factor)}
     if rope.kind == "yarn":
         values["rope.scaling.original_context_length"] = rope.original_len
+    if (
+        architecture == "gemma3" and not rope.kind
+    ):  # For each of these keys that is missing, Ollama assumes Gemma 3 4B's value.
+        values |= {"rope.scaling.type": "none", "rope.scaling.factor": 1.0}
     return values | (_sliding_windows(spec) if architecture == "gemma3" else {})
 
 
