@@ -213,6 +213,7 @@ REFUSED = [
     ({}, {f"{Q}.lora_B.weight": None}, r"q_proj\.lora_B: found no such tensor"),
     ({}, {f"{Q}.lora_A.weight": ONES.astype("i1")}, "found dtype I8"),
     ({}, {f"{Q}.lora_A.weight": ONES * np.nan}, "found NaN"),
+    ({}, {f"{Q}.lora_A.weight": ONES * 1e30, f"{Q}.lora_B.weight": ONES.T * 1e30}, r"product of \S+q_proj.*infinity"),
     (
         {},
         {f"{Q.replace('.0.', '.1.')}.lora_A.weight": ONES},

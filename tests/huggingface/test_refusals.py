@@ -10,7 +10,7 @@ from safetensors.numpy import load_file, save_file
 import dcnr
 from dcnr.dataservice.file_kinds import POINTER
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
-from dcnr.huggingface import read_definition, read_pretrained, write_pretrained
+from dcnr.huggingface import read_definition, read_pretrained, weight_files, write_pretrained
 from dcnr.model import templates
 from dcnr.model.builder import Graph
 from tests.huggingface.objects import random_weights
@@ -222,6 +222,23 @@ def test_many_tensors_are_counted_after_the_first_ones(folder):
         InvalidData, match=r"found no tensor layers\.2\.[^ ]+(, layers\.2\.[^ ]+){3} and 5 more, expected all"
     ):
         read_pretrained(folder)
+
+
+@pytest.mark.parametrize(
+    ("dtype", "bits"), [("<f4", 0x7FC00000), ("<f4", 0xFF800000), ("<f2", 0x7C00), ("<u2", 0x7FC0)]
+)
+def test_a_weight_that_is_not_finite_is_refused_by_name(dtype, bits, folder, monkeypatch):
+    monkeypatch.setattr(weight_files, "_CHUNK_VALUES", 100)
+    arrays = {name: tensor.read() for name, tensor in weight_files.stored_tensors(folder)[0].items()}
+    name = "model.layers.1.mlp.down_proj.weight"
+    arrays[name] = np.zeros(arrays[name].shape, dtype)
+    arrays[name].view(f"<u{dtype[-1]}")[-1, -1] = bits
+    writer = weight_files.Writer(folder, len(arrays))
+    for item in sorted(arrays.items(), key=lambda item: item[0] == name):
+        writer.add(*item)
+    writer.finish()
+    with pytest.raises(InvalidData, match=r"safetensors: layers\.1\.mlp\.down_proj\.weight: found NaN or infinity"):
+        list(read_pretrained(folder).weights())
 
 
 def test_a_path_that_is_no_folder(folder):

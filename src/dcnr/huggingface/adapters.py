@@ -33,7 +33,7 @@ from dcnr.huggingface.importing import weight_object
 from dcnr.huggingface.model_card import Provenance
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
-from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, tensors_in
+from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, finite, tensors_in
 from dcnr.ids import VNodeId
 from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
@@ -278,10 +278,11 @@ class AdapterFolder:
                 raise InvalidData(f"{where}: found {found}, expected shape {list(shape)} for rank {rank} on {base!r}")
             if tensor.dtype not in DTYPES:
                 raise InvalidData(f"{where}: found dtype {tensor.dtype}, expected {', '.join(DTYPES)}")
-            matrices.append(widened(tensor.read()))
-            if not np.isfinite(matrices[-1]).all():
-                raise InvalidData(f"{where}: found NaN or infinity, expected finite numbers")
+            matrices.append(finite(widened(tensor.read()), where))
         (a, b), scale = matrices, self.config.alpha(name) / rank
+        with np.errstate(over="ignore", invalid="ignore"):  # An upper bound of what merging adds to a weight.
+            largest = np.abs(b * np.float32(scale)).max(axis=0) @ np.abs(a)
+        finite(largest, f"{self.folder / ADAPTER_WEIGHTS}: the scaled product of {name}.lora_B and lora_A")
         for target, rows in module.targets.items():
             # A target needs only the ranks that reach its rows, which undoes the export of several targets as one module.
             used = b[rows].any(axis=0) if len(module.targets) > 1 and b.any() else np.ones(len(a), bool)

@@ -18,7 +18,7 @@ from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
 from dcnr.huggingface.small_files import file_in, read_generation, read_json, read_licence, read_template, some
 from dcnr.huggingface.tokenizer_files import read_tokenizer
-from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, stored_tensors
+from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, stored_tensors
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
@@ -224,7 +224,7 @@ def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) ->
     """Assembles a VNode's parameters from their tensors in the files."""
     slices: dict[str, dict[int, Array]] = {}
     for tensor in parts:
-        array = stored[tensor.name].read()
+        array = finite(stored[tensor.name].read(), f"{stored[tensor.name].path}: {tensor.name}")
         if tensor.transposed:
             array = array.T
         if tensor.less:

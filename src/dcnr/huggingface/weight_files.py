@@ -17,6 +17,7 @@ from safetensors import SafetensorError, safe_open
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
+from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header, header_end, read_header
 
 Array = NDArray[Any]
@@ -27,6 +28,8 @@ DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
 """The numpy dtype for each supported safetensors dtype."""
 _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safetensors")
 """Extensions of other files that may hold weights, for error messages."""
+_CHUNK_VALUES = 1 << 20
+"""Number of values that are checked at once, so that a large tensor is not copied."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +49,18 @@ class FileTensor:
             return values.reshape(self.shape)
         except (OSError, ValueError) as error:
             raise InvalidData(f"{self.path}: cannot be read: {error}") from error
+
+
+def finite(array: Array, where: str) -> Array:
+    """Returns the array. Raises :class:`InvalidData`, which begins with ``where``, if it has NaN or an infinity."""
+    values = array.reshape(-1)
+    for first in range(0, len(values), _CHUNK_VALUES):
+        if not np.isfinite(widened(values[first : first + _CHUNK_VALUES])).all():
+            raise InvalidData(
+                f"{where}: found NaN or infinity, expected finite numbers. Training has diverged, or a conversion has overflowed: "
+                "use an earlier checkpoint, or save it in bfloat16 or float32"
+            )
+    return array
 
 
 def stored_tensors(folder: Path) -> tuple[dict[str, FileTensor], int]:
