@@ -3,6 +3,7 @@ FROM python:3.11-slim AS wheel
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
+COPY tools/install tools/
 RUN pip wheel --no-deps --wheel-dir dist .
 
 FROM python:3.11-slim

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import subprocess
 import sys
@@ -13,12 +14,14 @@ from typer.testing import CliRunner
 
 from dcnr.cli import join
 from dcnr.cli.connection import find_network
+from dcnr.cli.join import _check_loopback
 from dcnr.cli.main import app
 from dcnr.errors import Unreachable
 from dcnr.membership.community import COMMUNITY
 from dcnr.membership.invite import Invite
 from dcnr.roles.pnode_options import PAUSED
 from dcnr.roles.process import joined_home
+from tests.transport.community import ORCHESTRATOR, Member
 
 ID = "c" * 64
 
@@ -107,3 +110,13 @@ def test_an_invite_may_be_in_a_file_or_come_from_standard_input(
     for text, typed in ((str(invite), None), (str(tmp_path / "invite.txt"), None), ("-", f"{invite}\n")):
         assert CliRunner().invoke(app, ["join", text], input=typed).exit_code == 0
     assert joined == [invite] * 3
+
+
+async def test_a_loopback_invite_is_refused_at_the_port_for_local_commands(tmp_path: Path) -> None:
+    async with Member(tmp_path, ORCHESTRATOR, commands="127.0.0.1:0") as orchestrator:
+        plain, encrypted = orchestrator.hub.commands, orchestrator.address
+        for addresses in ((encrypted,), (plain, encrypted), (plain, "192.168.7.2:50050")):
+            await asyncio.to_thread(_check_loopback, Invite(community="c" * 64, addresses=addresses))
+        words = ["join", str(Invite(community="c" * 64, addresses=(plain,))), "--home", str(tmp_path / "home")]
+        result = await asyncio.to_thread(CliRunner().invoke, app, words)
+    assert (result.exit_code, "means this machine" in result.stderr) == (2, True)

@@ -254,11 +254,22 @@ def test_an_invite_names_a_source_that_others_can_use(tmp_path: Path, recorded: 
     assert join == f"  ~/.local/bin/dcnr service install join '{INVITE}'"
 
 
+@pytest.mark.usefixtures("_no_service_stays")
+def test_a_service_with_a_loopback_invite_of_another_machine_is_refused() -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        invite = replace(INVITE, addresses=(f"127.0.0.1:{closed.getsockname()[1]}",))
+        refusal = run("service", "install", "join", str(invite), code=1)
+    assert "means this machine, and no community accepts members there" in refusal
+    assert "has ended at its start" in refusal
+    assert installed() == []
+
+
 def test_the_containers_run_commands_that_exist() -> None:
     for service in yaml.safe_load((ROOT / "compose.yaml").read_text())["services"].values():
         name, *arguments = service["command"]
         parser().commands[name].make_context(name, arguments)
     copied = re.findall(r"^COPY ([^-].*) \S+$", (ROOT / "Containerfile").read_text(), re.MULTILINE)
     sent = re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
-    assert " ".join(copied).split() == sent
+    assert set(" ".join(copied).split()) == set(sent)
     assert all((ROOT / name).exists() for name in sent)

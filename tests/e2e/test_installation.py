@@ -166,6 +166,12 @@ def install_older(place: Place, wheel: Path) -> None:
         (older / name).write_text(text.replace(before, after))
 
 
+def offered(lines: str) -> dict[Path, bytes]:
+    """The files that `dcnr invite` tells the founder to give to volunteers."""
+    (names,) = re.findall(r"Give each volunteer the file (.*) and the wheel (.*)\. In the folder", lines)
+    return {Path(name): Path(name).read_bytes() for name in names}
+
+
 @pytest.mark.trial
 def test_the_wheel_has_every_file_of_the_package(wheel: Path) -> None:
     files = {str(path.relative_to(SRC)) for path in (SRC / "dcnr").rglob("*") if path.is_file()}
@@ -181,6 +187,9 @@ def test_the_page_leads_from_an_older_version_to_a_trained_model(place: Place, w
     install_older(place, wheel)
     shutil.copy(wheel, place.folder)
     assert "Successfully installed dcnr" in place.run(WHEEL)
+    lines = "from dcnr.cli.invite import *; print(volunteer_lines('', Path(sys.prefix))[0])"
+    files = offered(place.run(f'python -c "{lines}"'))
+    assert list(files.values()) == [(ROOT / "tools" / "install").read_bytes(), wheel.read_bytes()]
     *checks, up = FIRST.splitlines()
     assert place.run("\n".join(checks)).startswith("dcnr ")
     with place.start(up) as network:
@@ -218,6 +227,11 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
             until((tmp_path / "operator/dcnr/up.json").exists)
             invite, *lines = home.run(f"{operator} invite --trusted 2>&1").splitlines()
             assert [line.strip() for line in lines if line.startswith("  ")] == [INSTALL.strip(), JOIN.strip()]
+            files = offered("\n".join(lines))
+            assert {path.name: data for path, data in files.items()} == {
+                name: (home.folder / name).read_bytes() for name in ("install", wheel.name)
+            }
+            assert {path.parent for path in files} == {root / "current"}, "an upgrade deletes the environment"
             home.run(f"{JOIN.strip().replace('INVITE', invite)} --threads 1 --memory 1GiB")
             key = invite.partition("#")[2]
             assert not any(key.encode() in path.read_bytes() for path in home.folder.glob(".local/state/**/*.json"))
@@ -239,6 +253,7 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
                     (root / "current").resolve()
                 ]
                 assert (first / "bin/dcnr").exists()
+                assert all(path.is_file() for path in files)
                 reached = step()
                 until(lambda: step() > reached + 2)
                 home.run(f"{operator} session suspend {client.sessions()[0].session}")

@@ -6,7 +6,7 @@ import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import typer
 
@@ -85,8 +85,15 @@ def invite(
         segno.make(text, error="l").terminal(out=sys.stdout, compact=True)
     warn(f"For {uses} machine{'s' * (uses != 1)}, valid for {days:g} day{'s' * (days != 1)}.")
     # Standard error often goes to a log, which must not get the invite's key.
-    for line in volunteer_lines(text if sys.stderr.isatty() else "INVITE", Path(sys.prefix)):
-        warn(line)
+    shown = text if sys.stderr.isatty() else "INVITE"
+    if not given and all(map(is_local, issued.addresses)):
+        warn(
+            f"Its address is a loopback address, so only this machine can use it:  dcnr join '{shown}'\n"
+            "For other machines, start the orchestrator with --listen 0.0.0.0:50050."
+        )
+    else:
+        warn("\n".join(volunteer_lines(shown, Path(sys.prefix))))
+    warn("INVITE stands for the invite above, which begins with dcnr://.")
     if person:
         warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
     warn(f"To end it:  dcnr invite revoke {created.invite}")
@@ -108,26 +115,49 @@ def invite(
 
 
 def volunteer_lines(invite: str, environment: Path) -> list[str]:
-    """Returns the instructions for a volunteer. They name the URL from which ``tools/install`` has made ``environment``, without
-    credentials, and otherwise a wheel."""
+    """Returns the instructions for a volunteer. They name the installer, and the URL from which DCNR was installed into ``environment``,
+    without credentials, or else a wheel."""
     from importlib.metadata import version
 
-    recorded, installer = environment / "source", environment / "install"
-    url = urlsplit(recorded.read_text().strip() if recorded.is_file() else "")
-    files = f"the file {installer}" if installer.is_file() else "the file tools/install of DCNR's source"
+    if (
+        environment.with_name("current") / "source"
+    ).is_file():  # An upgrade deletes the environment, and keeps this link.
+        environment = environment.with_name("current")
+    origin, installer = _origin(environment), environment / "install"
+    files = f"the file {installer if installer.is_file() else (Path(__file__).parents[1] / 'install').resolve()}"
+    url = urlsplit(origin)
     if url.hostname and "file" not in url.scheme:
         place = url.netloc if "ssh" in url.scheme else url.netloc.rpartition("@")[2]
         source = url._replace(netloc=place, query="").geturl()
     else:
         source = f"dcnr-{version('dcnr')}-py3-none-any.whl"
-        files += f" and the wheel {source} (`pip wheel --no-deps .` in a checkout makes it)"
+        local = Path(unquote(url.path) if url.scheme else origin)
+        if wheel := next((path for path in (*environment.glob("dcnr-*.whl"), local) if path.is_file()), None):
+            source, files = wheel.name, f"{files} and the wheel {wheel}"
+        elif origin and local.is_dir():
+            files += f" and the wheel {source} (`pip wheel --no-deps {shlex.quote(str(local))}` makes it)"
+        else:
+            files += f" and the wheel {source}, from which you have installed DCNR"
     return [
         f"Give each volunteer {files}. In the folder with the download, they type:",
         f"  sh install {shlex.quote(source)}",
         f"  ~/.local/bin/dcnr service install join '{invite}'",
         "Where DCNR is installed, this takes part until Ctrl-C:  dcnr join 'INVITE'",
-        "INVITE stands for the invite above, which begins with dcnr://.",
     ]
+
+
+def _origin(environment: Path) -> str:
+    """Returns the path or URL from which DCNR was installed, as ``tools/install`` or pip (PEP 610) has recorded it; '' = unknown."""
+    from importlib.metadata import distribution
+    from json import loads
+
+    if (environment / "source").is_file():
+        return (environment / "source").read_text().strip()
+    recorded = loads(distribution("dcnr").read_text("direct_url.json") or "{}")
+    url: str = recorded.get("url", "")
+    if (git := recorded.get("vcs_info")) and not url.startswith("file:"):
+        return f"git+{url}@{git['commit_id']}"
+    return url
 
 
 @app.command("list")

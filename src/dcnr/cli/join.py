@@ -141,6 +141,7 @@ def join(
     from dcnr.roles.group import run_member
     from dcnr.roles.pnode import run_pnode
     from dcnr.system import settings
+    from dcnr.system.home import community_of
     from dcnr.system.home_lock import user_of
 
     folder = _home(home)
@@ -212,6 +213,8 @@ def join(
             restart_with=restart_with,
         )
     target = _on_lan() if lan else read_invite(invite) if invite else _joined(folder)
+    if invite and not (options["http_proxy"] or community_of(folder)):
+        _check_loopback(target)
     settings.save(folder, chosen)
     say(
         f"community {target.community[:12]}: starting this machine's PNode, home {folder}. It measures its speed first, which takes up to a minute"
@@ -237,6 +240,35 @@ def join(
             metrics=open_metrics(chosen.get("metrics"), folder),
             restart_with=restart_with,
         )
+
+
+def _check_loopback(invite: Invite) -> None:
+    """Raises :class:`UsageError` if an invite only has loopback addresses, and no community answers there. The PNode would wait for ever."""
+    import socket
+    import ssl
+
+    from dcnr.config import LIMITS
+    from dcnr.roles.process import host_of
+
+    if not all(map(is_local, invite.addresses)):
+        return
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # Nothing is sent. Joining authenticates it.
+    context.set_alpn_protocols(["h2"])
+    for address in invite.addresses:
+        place = host_of(address), int(address.rpartition(":")[2])
+        try:
+            with socket.create_connection(place, LIMITS.dial_timeout_s) as plain, context.wrap_socket(plain):
+                return
+        except TimeoutError:  # It may be a busy orchestrator.
+            return
+        except OSError:
+            continue
+    raise UsageError(
+        f"the invite's address {', '.join(invite.addresses)} means this machine, and no community accepts members there. If its "
+        "orchestrator belongs here, start it first. Otherwise ask for a new invite, from an orchestrator that was started with "
+        "--listen 0.0.0.0:50050, and without a loopback --address"
+    )
 
 
 def _page_address(text: str) -> str:
