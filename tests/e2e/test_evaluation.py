@@ -109,6 +109,17 @@ def test_each_model_reads_a_file_with_its_own_template(net, run, trained, tmp_pa
         net.evaluate("club@7", "pairs")
 
 
+def test_reasoning_is_not_scored(net, tmp_path):
+    block = "{{ '<think>\\n\\n</think>\\n\\n' if m.role == 'assistant' }}{{ m.content }}<|im_end|>"
+    template = (
+        "{% for m in messages %}{{ m.role }}:" + block + "{% endfor %}{{ 'assistant:' if add_generation_prompt }}"
+    )
+    net.add_release(read_pretrained(small_qwen3.write(tmp_path / "thinks", template)), name="thinks")
+    (chat, thinks) = net.evaluate(["chat", "thinks"], RECORDS[:2], samples=1)
+    assert sum(sum(one.mask) for one in net.chat_examples(RECORDS[:2], "thinks")) > thinks.tokens == chat.tokens
+    assert [(one.question, one.expected) for one in thinks.samples] == PAIRS[:1]
+
+
 @pytest.mark.trial
 def test_text_is_cut_into_the_rows_of_training_also_if_they_take_all_positions(net, run, tmp_path):
     (path := tmp_path / "sums.txt").write_text(TEXT)

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 
 from dcnr.client import numbering
+from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.evaluation.examples import EvalData, read_data
 from dcnr.client.evaluation.results import EvalResult, EvalSample
 from dcnr.client.evaluation.samples import generate_samples
@@ -19,6 +20,7 @@ from dcnr.client.requests import Requests
 from dcnr.client.run import AsyncRun
 from dcnr.errors import InvalidData, NotFound, NotInThisVersion, UnknownName, UsageError
 from dcnr.ids import SessionId
+from dcnr.inference.chat.output import reasoning_markers
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.positions import declared_length
@@ -127,6 +129,9 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
     progress: Callable[[str, int, int], None] = options.on_progress or (lambda *_: None)
     shown: list[Example] = []
     beyond = 0
+    template = target.model.release.chat_template if target.model.release else ""
+    reasons = is_chat and reasoning_markers(template, "")
+    tokenizer = await client.tokenizer_of(target.model.tokenizer) if reasons else None
 
     async def examples(context: int) -> AsyncGenerator[Example]:
         nonlocal beyond
@@ -138,7 +143,7 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
                 else:
                     if is_chat and len(shown) < options.samples:
                         shown.append(example)
-                    yield example
+                    yield example if tokenizer is None else without_reasoning(example, tokenizer, template)
                 if (number := number + 1) == count:
                     return
 
@@ -160,8 +165,8 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
             samples: tuple[EvalSample, ...] = ()
             if shown:
                 progress(f"generating with {target.name}", 0, 0)
-                tokenizer = await client.tokenizer_of(target.model.tokenizer)
-                samples = await generate_samples(answers, shown, tokenizer, target.model.release)
+                reader = tokenizer or await client.tokenizer_of(target.model.tokenizer)
+                samples = await generate_samples(answers, shown, reader, target.model.release)
     too_long, unanswered = data.left_out
     return EvalResult(
         name=target.name,

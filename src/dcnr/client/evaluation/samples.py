@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 
+from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.evaluation.results import EvalSample
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Tokenizer
@@ -24,18 +25,19 @@ _QUESTION = "DCNRQUESTION"
 async def generate_samples(
     answers: Answers, examples: Sequence[Example], tokenizer: Tokenizer, release: Release | None
 ) -> tuple[EvalSample, ...]:
-    """Decodes greedily after the first prompt of each example. ``release`` has the model's chat template and end tokens."""
+    """Decodes greedily after the first prompt and any reasoning of each example. ``release`` has the model's chat template and end tokens."""
     generation, template = ({}, "") if release is None else (release.generation, release.chat_template)
     ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
     before, after = await _around_question(template, named_tokens(generation, tokenizer.added, template))
 
     async def sample(example: Example) -> EvalSample:
-        start, end = next(example.answers())
+        asked, _ = next(example.answers())
+        start, end = next(without_reasoning(example, tokenizer, template).answers())
         prompt, (*expected, last) = example.tokens[:start], example.tokens[start:end]
         stop = (*ends, last)
         stream = answers.stream(prompt, max_tokens=ANSWER_TOKENS, sampling=Sampling(temperature=0.0), stop=stop)
         tokens = [token async for chunk in stream for token in chunk.tokens]
-        question = decoded(tokenizer, prompt).removesuffix(after)
+        question = decoded(tokenizer, prompt[:asked]).removesuffix(after)
         return EvalSample(
             question=(question.rpartition(before)[2] if before.strip() else question).strip(),
             expected=decoded(tokenizer, expected),
