@@ -151,7 +151,7 @@ CASES = {
     ),
     "gemma3": Case(
         model_type="gemma3_text", tokenizer=sentencepiece(prefix=False), special=TURNS, added=("▁▁",), ends=("<end_of_turn>",),
-        inside=("▁▁", "<eos>"), template=GEMMA, bos="<bos>",
+        inside=("▁▁", "<mask>"), template=GEMMA, bos="<bos>",
         settings={"tokenizer_class": "GemmaTokenizer", "extra_special_tokens": {"turn_token": "<end_of_turn>"}},
     ),
     "starcoder2": Case(model_type="starcoder2", tokenizer=byte_level(), special=(END,), ends=(END,), inside=(), template=STARCODER),
