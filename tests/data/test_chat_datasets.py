@@ -81,7 +81,7 @@ def test_a_prompt_keeps_its_tokens_if_the_answer_would_merge_with_its_end(words)
 
 def test_a_generation_prompt_that_finished_answers_lack_is_kept():
     dataset = prepared([talk("hello", "Yes")], CHATML.replace("assistant\\n", "assistant\\n<think>"))
-    assert parts(dataset) == [(f"{IM[0]}user\nhello{IM[1]}\n{IM[0]}assistant\n<think>", f"Yes{IM[1]}")]
+    assert parts(dataset) == [(f"{IM[0]}user\nhello{IM[1]}\n{IM[0]}assistant\n<think>", f"\n\n</think>\n\nYes{IM[1]}")]
 
 
 def test_a_template_reads_one_time_for_all_examples():

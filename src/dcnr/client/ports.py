@@ -94,7 +94,16 @@ Progress = Callable[[str, int, int], None]
 """Progress callback, which gets the current activity, the bytes that are done, and all bytes (0 = not known)."""
 Understood = Mapping[str, str]
 """A summary of prepared data for the user: headings and values, in order."""
-REMARKS = ("read as", "new labels", "similar labels", "left out", "missing", "held out", "looks like")
+REMARKS = (
+    "read as",
+    "new labels",
+    "similar labels",
+    "left out",
+    "missing",
+    "held out",
+    "looks like",
+    "also in training",
+)
 """Headings in the summary of prepared data whose entries are shown as warnings, because a user may not expect them."""
 
 

@@ -14,6 +14,11 @@ from dcnr.errors import UsageError
 from dcnr.ids import DatasetId, Sha256
 from dcnr.session.dataset import Column, Manifest, Shard, shard_key
 
+SHARED = "also in training"
+"""Heading of the remark about validation rows that repeat training rows."""
+SHARED_REMEDY = "They make the validation loss look better than it is: remove them from one of the files"
+_SHARED_SHOWN = 3
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreparedDataset:
@@ -56,6 +61,14 @@ def with_validation(train: PreparedDataset, validation: PreparedDataset) -> Prep
         objects=ChainMap(train.objects, validation.objects),  # type: ignore[arg-type]
         understood=understood,
     )
+
+
+def shared_rows(train: Iterable[int], validation: Iterable[int], noun: str) -> dict[str, str]:
+    """Counts and names the validation rows that are training rows too, given the hashes of each. ``noun``: what a row is called."""
+    known, held = (np.fromiter(hashes, np.int64) for hashes in (train, validation))
+    numbers = np.flatnonzero(np.isin(held, known)) + 1
+    shown = ", ".join(map(str, numbers[:_SHARED_SHOWN])) + ", ..." * (len(numbers) > _SHARED_SHOWN)
+    return {SHARED: f"{len(numbers):,}: validation {noun} {shown}. {SHARED_REMEDY}"} if len(numbers) else {}
 
 
 def check_split(split: float) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import tempfile
+from array import array
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
@@ -172,7 +173,7 @@ def _prepare_plain(
     from dcnr.data.tables.prepare import prepare_tables
     from dcnr.data.tables.series import TableOptions
     from dcnr.dataservice.file_kinds import is_table
-    from dcnr.dataservice.preparation import with_validation
+    from dcnr.dataservice.preparation import shared_rows, with_validation
 
     choice, name = _table_options(reading), reading.name
     options = replace(choice, named=reading.named, labels=reading.labels)
@@ -198,15 +199,19 @@ def _prepare_plain(
     if not paths.validation:
         return prepare(given, tokenizer=reading.tokenizer, split=share, files=files)
     held_files = text.data_files(paths.validation)
-    train = prepare(given, tokenizer=reading.tokenizer, split=0.0, files=files, others=held_files)
+    hashes = array("q"), array("q")
+    train = prepare(given, tokenizer=reading.tokenizer, split=0.0, files=files, others=held_files, hashes=hashes[0])
     with _tokenizer_file(train) as path:
-        held = prepare(held_files, tokenizer=path, split=0.0, files=held_files)
-        return _split_by_names(with_validation(train, held), paths)
+        held = prepare(held_files, tokenizer=path, split=0.0, files=held_files, hashes=hashes[1])
+    both = with_validation(train, held)
+    return _split_by_names(replace(both, understood={**both.understood, **shared_rows(*hashes, "document")}), paths)
 
 
 @contextmanager
 def _as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
     """Yields the user's paths. A list of records is written to a temporary JSON Lines file, so that it is read like one."""
+    from dcnr.data.chat.json_values import as_json
+
     given = [source] if isinstance(source, str | Path) else list(source)
     if not given:
         raise UsageError("data: found an empty list, expected files or records")
@@ -218,7 +223,7 @@ def _as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
         with path.open("w") as file:
             for number, record in enumerate(given):
                 try:
-                    file.write(f"{json.dumps(record)}\n")
+                    file.write(f"{json.dumps(record, default=as_json)}\n")
                 except (TypeError, ValueError) as error:
                     raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
         yield [path]

@@ -1,6 +1,6 @@
 """Turns conversations into tokens with a loss mask, with the chat template and the tokenizer of serving.
 
-Each answer follows exactly the prompt that serving makes of the messages before it. The answer is what the template adds to that prompt,
+Each answer follows exactly the prompt that serving makes of the messages before it. Its text is the target of :mod:`~.targets`,
 up to the first end token. Answers share an example as long as each prompt begins with the example so far. It does not if the template
 renders earlier turns differently (Qwen3 drops their reasoning, Mistral moves the system message): then the answer begins a new example.
 """
@@ -10,11 +10,16 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Any
 
 from dcnr.data.chat.chat_format import ChatFormat
+from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import Conversation
+from dcnr.data.chat.targets import Remark, Targets
 from dcnr.errors import InvalidData, UsageError
+from dcnr.inference.chat.conversation import joined_system_messages
+from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.chat.tools import reads_tools, with_template_ids, writes_calls
 from dcnr.inference.special_tokens import document_separator
@@ -25,7 +30,12 @@ BATCH_CHARACTERS = 1_000_000
 TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
+NO_LOSS = "masked answers", "They get no loss, because the data mark them as bad or as context"
+NO_ANSWER = "no answer", "Add their answers to train on them"
+
 Messages = Sequence[Mapping[str, Any]]
+_Rendering = str | UsageError
+"""A rendered conversation, or the template's refusal."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,8 +43,12 @@ class Tokenized:
     """A conversation with its examples. It has none if it has no answer, or is too long."""
 
     conversation: Conversation
+    messages: Messages
+    """Its messages as serving passes them to the chat template, but not escaped."""
     answers: Sequence[int]
-    """Indexes of the messages that are trained on."""
+    """Indexes of the ``messages`` that are trained on."""
+    remarks: list[Remark]
+    """How its examples differ from the conversation, once for each answer that this concerns."""
     examples: list[Example] = field(default_factory=list)
     length: int = 0
     """Positions that the longest example takes; only a lower bound if the conversation is far too long."""
@@ -68,21 +82,21 @@ class ChatTokenizer:
     async def tokenized(self, conversations: Iterable[Conversation]) -> AsyncIterator[Tokenized]:
         """Yields each conversation, in order. Raises :class:`InvalidData` with the place of one that the template refuses."""
         calls = await self._templates.call_format(self._chat.chat_template, self._named)
-        for batch in self._batches(conversations):
+        targets = Targets(self._chat, calls)
+        for batch in self._batches(conversations, targets):
             fitting = [one for one in batch if one.answers and one.length <= self._limit and self._shows_tools(one)]
             escaped = [
-                self._chat.escaped(with_template_ids(one.conversation.messages[: one.answers[-1] + 1], calls))
-                for one in fitting
+                self._chat.escaped(with_template_ids(one.messages[: one.answers[-1] + 1], calls)) for one in fitting
             ]
             # The last answers come first, because the work for the earlier ones grows with the square of the length.
-            lasts = await self._examples(list(map(_Turn, fitting, escaped)))
+            lasts = await self._examples(list(map(_Turn, fitting, escaped)), targets)
             earlier = [
                 _Turn(one, messages[: index + 1])
                 for one, messages in zip(fitting, escaped, strict=True)
                 for index in one.answers[:-1]
                 if one.length <= self._limit
             ]
-            for turn, example in (*await self._examples(earlier), *lasts):
+            for turn, example in (*await self._examples(earlier, targets), *lasts):
                 _append(turn.owner.examples, example)
             for one in batch:
                 if one.length > self._limit or one.refused:
@@ -97,43 +111,48 @@ class ChatTokenizer:
             self._refuse(_Turn(one, ()), reason)
         return not one.refused
 
-    def _batches(self, conversations: Iterable[Conversation]) -> Iterator[list[Tokenized]]:
+    def _batches(self, conversations: Iterable[Conversation], targets: Targets) -> Iterator[list[Tokenized]]:
         token_characters = max(self._chat.tokenizer.longest, TOKEN_CHARACTERS_LEAST)
         batch: list[Tokenized] = []
         size = 0
         for conversation in conversations:
-            messages = conversation.messages
+            messages = joined_system_messages(list(map(targets.with_reasoning_field, conversation.messages)))
+            masked = {n for n, one in enumerate(messages) if one.pop(MASKED, False)}
             # A first message has no prompt, so it is only context.
-            answers = [
+            given = [
                 n
                 for n, one in enumerate(messages)
                 if n and one["role"] == "assistant" and (one["content"].strip() or "tool_calls" in one)
             ]
+            answers = [n for n in given if n not in masked]
+            remarks = [NO_LOSS] * (len(given) - len(answers)) if given else [NO_ANSWER]
             characters = [len(one["content"]) + len(str(one.get("tool_calls", ""))) for one in messages]
             characters[:1] = [sum(characters[:1]) + sum(len(str(tool)) for tool in conversation.tools)]
-            least = sum(characters[: answers[-1] + 1]) // token_characters if answers else 0
-            batch.append(Tokenized(conversation=conversation, answers=answers, length=least))
-            size += (sum(characters) + len(self._chat.chat_template) + 200) * max(1, len(answers))
+            thoughts = [len(one.get(REASONING_KEYS[0], "")) for one in messages]
+            ends = list(accumulate(characters))
+            least = max((ends[n] + thoughts[n] * targets.reasons for n in answers), default=0) // token_characters
+            batch.append(
+                Tokenized(conversation=conversation, messages=messages, answers=answers, remarks=remarks, length=least)
+            )
+            size += (sum(characters) + 2 * sum(thoughts) + len(self._chat.chat_template) + 200) * max(1, len(answers))
             if size >= BATCH_CHARACTERS:
                 yield batch
                 batch, size = [], 0
         yield batch
 
-    async def _examples(self, turns: Sequence[_Turn]) -> list[tuple[_Turn, Example]]:
+    async def _examples(self, turns: Sequence[_Turn], targets: Targets) -> list[tuple[_Turn, Example]]:
         """Makes an example of each answer alone, and records its length in its conversation."""
         tokenizer, begins = self._chat.tokenizer, self._chat.adds_prefix
-        texts = await self._texts(turns)
+        texts = await self._texts(turns, targets)
         # The tokenizer's prefix would also bring its suffix, so an answer is tokenized after a prompt without them.
         bare = tokenizer.encode_prompts([prompt for prompt, _ in texts], begins=False)
         prompts = tokenizer.encode_prompts([prompt for prompt, _ in texts], begins=True) if begins else bare
         wholes = tokenizer.encode_prompts([prompt + answer.rstrip() for prompt, answer in texts], begins=False)
         examples = []
         for turn, (_, text), prompt, before, whole in zip(turns, texts, prompts, bare, wholes, strict=True):
-            if not text.strip():
-                self._refuse(turn, "the model's chat template does not write this answer")
-            elif not prompt:
+            if text and not prompt:
                 self._refuse(turn, "the prompt is empty, expected a question")
-            if turn.owner.refused:
+            if turn.owner.refused or not text:
                 continue
             # Tokenized together, the end of the prompt and the beginning of the answer may merge, which they cannot in serving.
             apart = whole[: len(before)] == before
@@ -145,28 +164,37 @@ class ChatTokenizer:
             examples.append((turn, example))
         return examples
 
-    async def _texts(self, turns: Sequence[_Turn]) -> list[tuple[str, str]]:
-        """Returns the prompt of each answer, and the text that the template adds to it."""
-        rendered = await self._rendered(turns)
+    async def _texts(self, turns: Sequence[_Turn], targets: Targets) -> list[tuple[str, str]]:
+        """Returns the prompt of each answer, and its target; '' = it has none."""
+        rendered = await self._rendered(turns, targets)
         # Some templates write the system message only if the last message is the user's. They add the same to the last question alone.
-        others = [n for n, (prompt, whole) in enumerate(rendered) if not whole.startswith(prompt)]
-        shortened = await self._rendered([_Turn(turns[n].owner, turns[n].messages[-2:]) for n in others])
+        others = [n for n, pair in enumerate(rendered) if _added(*pair) is None and len(turns[n].messages) > 2]
+        shortened = await self._rendered([_Turn(turns[n].owner, turns[n].messages[-2:]) for n in others], targets)
         alone = dict(zip(others, shortened, strict=True))
-        return [(pair[0], _added(turns[n], *alone.get(n, pair))) for n, pair in enumerate(rendered)]
-
-    async def _rendered(self, turns: Sequence[_Turn]) -> list[tuple[str, str]]:
-        """Renders the messages of each turn without and with its answer."""
-        inputs = [
-            {**self._named, "messages": messages, "add_generation_prompt": prompts, "tools": tools}
-            for turn in turns
-            for tools in (self._chat.escaped(turn.owner.conversation.tools) or None,)
-            for messages, prompts in ((turn.messages[:-1], True), (turn.messages, False))
-        ]
         texts = []
-        for number, text in enumerate(await self._templates.render_all(self._chat.chat_template, inputs, self._unix_s)):
-            if isinstance(text, UsageError):
-                self._refuse(turns[number // 2], _refusal(turns[number // 2].owner.conversation, text))
-            texts.append(text if isinstance(text, str) else "")
+        for number, (turn, (prompt, whole)) in enumerate(zip(turns, rendered, strict=True)):
+            conversation, added, target = turn.owner.conversation, _added(*alone.get(number, (prompt, whole))), ""
+            if isinstance(prompt, UsageError) or isinstance(whole, UsageError):
+                self._refuse(turn, _refusal(conversation, prompt if isinstance(prompt, UsageError) else whole))
+            elif added is not None and not added.strip():
+                self._refuse(turn, "the model's chat template does not write this answer")
+            else:
+                offered = [tool["function"]["name"] for tool in conversation.tools]
+                target, remarks = targets.target(turn.messages[-1], offered, prompt, added or "", whole)
+                turn.owner.remarks += remarks
+            texts.append((prompt if isinstance(prompt, str) else "", target))
+        return texts
+
+    async def _rendered(self, turns: Sequence[_Turn], targets: Targets) -> list[tuple[_Rendering, _Rendering]]:
+        """Renders the messages of each turn without and with its answer."""
+        inputs = []
+        for turn in turns:
+            variables = {**self._named, "tools": self._chat.escaped(turn.owner.conversation.tools) or None}
+            if targets.reasons and REASONING_KEYS[0] in turn.messages[-1]:  # Some templates only allow it on request.
+                variables["enable_thinking"] = True
+            inputs.append(variables | {"messages": turn.messages[:-1], "add_generation_prompt": True})
+            inputs.append(variables | {"messages": turn.messages, "add_generation_prompt": False})
+        texts = await self._templates.render_all(self._chat.chat_template, inputs, self._unix_s)
         return list(zip(texts[::2], texts[1::2], strict=True))
 
     def _refuse(self, turn: _Turn, reason: str) -> None:
@@ -175,14 +203,10 @@ class ChatTokenizer:
         turn.owner.refused = True
 
 
-def _added(turn: _Turn, prompt: str, whole: str) -> str:
-    """The text that a template writes for an answer, given its renderings without (``prompt``) and with it (``whole``)."""
-    if whole.startswith(prompt):
-        added = whole[len(prompt) :]
-    else:  # The generation prompt is not what the template writes before a finished answer.
-        _, content, after = whole.rpartition(turn.messages[-1]["content"].strip())
-        added = content and content + after
-    return added
+def _added(prompt: _Rendering, whole: _Rendering) -> str | None:
+    """The text that a template adds to its ``prompt`` for an answer; ``None`` = its rendering with the answer begins otherwise."""
+    continues = isinstance(prompt, str) and isinstance(whole, str) and whole.startswith(prompt)
+    return str(whole)[len(str(prompt)) :] if continues else None
 
 
 def _append(examples: list[Example], new: Example) -> None:
@@ -196,7 +220,7 @@ def _append(examples: list[Example], new: Example) -> None:
     examples.append(new)
 
 
-def _refusal(conversation: Conversation, error: UsageError) -> str:
+def _refusal(conversation: Conversation, error: _Rendering) -> str:
     system = "system" in str(error).lower() and any(one["role"] == "system" for one in conversation.messages)
     remedy = "Move the system message's text into the first question" if system else "Correct or remove the record"
     return f"the model's chat template refuses this conversation, as it would in a chat: {str(error)!r}. {remedy}"

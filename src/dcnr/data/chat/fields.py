@@ -19,6 +19,10 @@ USUAL = {
     "input": ("input", "context"),
     "system": ("system systemprompt systemmessage",),
     "history": ("history",),
+    "reasoning": ("reasoningcontent", "reasoning", "thinking"),
+    "chosen": ("chosen",),
+    "label": ("ktotag", "label"),
+    "weight": ("lossweight", "train", "training", "weight"),
 }
 """The usual names of each part of an example, as :func:`plain` spells them. A later group counts only without the earlier ones."""
 _SYNONYMS = {"question": "prompt", "instruction": "prompt", "answer": "completion", "output": "completion"}
@@ -39,6 +43,8 @@ def chosen_names(columns: Mapping[str, str]) -> dict[str, str]:
     chosen: dict[str, str] = {}
     for given, name in columns.items():
         part = _SYNONYMS.get(plain(given), plain(given))
+        if part == "completion" and plain(name) == "chosen":  # It may hold the whole conversation.
+            part = "chosen"
         if part not in USUAL:
             raise UsageError(
                 f"column {given}={name}: a chat example has no {given!r}, expected one of {', '.join(USUAL)}"
@@ -61,13 +67,18 @@ def candidates(names: Sequence[str], chosen: Mapping[str, str]) -> dict[str, lis
             free = [name for name in names if not any(name in taken for taken in found.values())]
             matches = ([name for name in free if plain(name) in group.split()] for group in groups)
             found[part] = next(filter(None, matches), [])
+    # A column named "chosen" beside an answer is only the preferred answer if there is a rejected one, too.
+    beside = found.get("completion") or found.get("messages")
+    if "chosen" not in chosen and ("completion" in chosen or (beside and "rejected" not in map(plain, names))):
+        del found["chosen"]
     return {part: matches for part, matches in found.items() if matches}
 
 
 def has_example(names: Sequence[str], chosen: Mapping[str, str]) -> bool:
-    """Whether there are names for messages, or for a prompt and a completion. ``chosen``: from :func:`chosen_names`."""
+    """Whether there are names for messages, for a prompt and a completion, or for a preference. ``chosen``: from :func:`chosen_names`."""
     parts = candidates(names, chosen).keys()
-    return "messages" in parts or ("messages" not in chosen and parts >= {"prompt", "completion"})
+    prefers = "chosen" in parts and ("prompt" in parts or "rejected" in map(plain, names))
+    return "messages" in parts or ("messages" not in chosen and (prefers or parts >= {"prompt", "completion"}))
 
 
 def fields_of(names: Sequence[str], chosen: Mapping[str, str]) -> dict[str, str]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import csv
+import datetime
 import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
@@ -14,7 +15,7 @@ from typing import Any
 
 from dcnr.data.chat.fields import NoExample, fields_of, has_example, is_message_list, plain
 from dcnr.data.chat.forms import UNTRAINABLE
-from dcnr.data.chat.json_values import DECODER, excerpt
+from dcnr.data.chat.json_values import DECODER, as_json, excerpt
 from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.tables import dialect as dialects
@@ -135,7 +136,9 @@ class RecordFile:
             dialect = replace(dialect, quoted=False)
         self.remarks += dialect.notes()
         named = [place for place, name in enumerate(header) if name]
-        needed = [header.index(fields[part]) for part in ("messages", "prompt", "completion") if part in fields]
+        needed = [
+            header.index(fields[part]) for part in ("messages", "prompt", "completion", "chosen") if part in fields
+        ]
         width = 0
         for line, _, row in self._rows(dialect):
             # Files that were concatenated repeat their header.
@@ -208,26 +211,31 @@ class RecordFile:
 
 def _cells(column: Any) -> list[object]:
     """Returns the values of a parquet column, with numbers and dates as text."""
-    from pyarrow import compute, types
+    from pyarrow import compute, timestamp, types
 
     if types.is_floating(column.type):
         column = compute.if_else(compute.is_nan(column), None, column)
-    if types.is_primitive(column.type) or types.is_decimal(column.type):
+    if types.is_timestamp(column.type) and column.type.tz is None:
+        column = column.cast(timestamp("us"), safe=False)
+    elif types.is_primitive(column.type) or types.is_decimal(column.type):
         column = column.cast("string")
-    values: list[object] = column.to_pylist()
-    return [
-        value.decode(errors="surrogateescape") if isinstance(value, bytes) else _unpadded(value) for value in values
-    ]
+    return [_restored(value, column.type) for value in column.to_pylist()]
 
 
-def _unpadded(value: object, in_call: bool = False) -> object:
-    """Removes the nulls with which parquet gives each tool and each call the keys of all others."""
+def _restored(value: Any, kind: Any, in_call: bool = False) -> object:
+    """Returns the JSON value that was stored with the Arrow type ``kind``. ``datasets`` stores values of mixed types as JSON text, and a
+    struct gives each tool and each call the keys of all others, with nulls."""
+    if isinstance(value, str) and getattr(kind, "extension_name", "") == "arrow.json":
+        with suppress(ValueError, RecursionError):
+            return DECODER.decode(value)
     if isinstance(value, list):
-        return [_unpadded(inner, in_call) for inner in value]
-    if not isinstance(value, dict):
-        return value
-    return {
-        key: _unpadded(inner, in_call or key in ("parameters", "arguments"))
-        for key, inner in value.items()
-        if inner is not None or not in_call
-    }
+        return [_restored(inner, getattr(kind, "value_type", None), in_call) for inner in value]
+    if isinstance(value, dict):
+        return {
+            key: _restored(inner, kind[key].type, in_call or key in ("parameters", "arguments"))
+            for key, inner in value.items()
+            if inner is not None or not in_call
+        }
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    return as_json(value) if isinstance(value, datetime.date) else value

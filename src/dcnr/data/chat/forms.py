@@ -1,4 +1,5 @@
-"""Turns one record into chat messages: OpenAI's and ShareGPT's messages, prompt and completion, Alpaca, or a question and an answer."""
+"""Turns one record into chat messages: OpenAI's and ShareGPT's messages, prompt and completion, Alpaca, a question and an answer, or a
+preference. Answers that are marked as bad, or that are only context, are :data:`~.marks.MASKED`."""
 
 from __future__ import annotations
 
@@ -6,8 +7,9 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from dcnr.data.chat.fields import is_message_list, plain
+from dcnr.data.chat.fields import USUAL, is_message_list, plain
 from dcnr.data.chat.json_values import DECODER, excerpt
+from dcnr.data.chat.marks import MASKED, is_masked, is_off, mark
 from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_calls, read_tools
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
@@ -27,8 +29,10 @@ UNTRAINABLE = {
     **dict.fromkeys(("audio", "audios", "inputaudio", "video", "videos"), "audio and video"),
 }
 """Names of fields, roles and types of content parts that an example must not have, each with its kind for messages."""
-_REASONING_FIELDS = ("reasoningcontent", "reasoning", "thinking")
 _TEXT_PARTS = ("text", "input_text", "output_text")
+_REASONING_PARTS = ("reasoning", "reasoning_text", "thinking")
+_PART_KEYS = ("text", "value", "content", "thinking", "reasoning")
+"""Keys under which a content part may have its text."""
 
 
 def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[Message]:
@@ -37,20 +41,34 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
     listing = parts.get("messages")
     # A table that merges several forms has the columns of all.
     has_messages = "messages" in parts and not (_is_empty(listing) and parts.keys() >= {"prompt", "completion"})
+    prefers = is_preference(record, fields)
     for name, value in record.items():
         # A column of a spreadsheet can have such a name, too.
         if name not in fields.values() and (has_messages or not isinstance(value, str) or value.startswith(("[", "{"))):
             _refuse_untrainable("field", name, value)
             if plain(name) in CALL_FIELDS and not _is_empty(value):
                 raise InvalidData(f"found the field {name[:40]!r}, expected tool calls within a list of messages")
-    if has_messages:
+    if has_messages and not (prefers and _is_empty(listing)):
         messages = [] if _is_empty(listing) else list(_listed(listing, fields["messages"]))
+        if prefers:
+            messages = _preferred(messages, _answers(parts["chosen"], fields["chosen"]))
     else:
-        messages = _exchange(parts, fields)
+        messages = _exchange(parts, fields, "chosen" if prefers or "completion" not in parts else "completion")
+    if messages and messages[-1]["role"] == "assistant":
+        messages[-1] = _reasoning(_cell(_only_text(parts.get("reasoning")), "")) | messages[-1]
+    if is_off(parts.get("label")) or is_off(parts.get("weight")):
+        _mask(messages)
+    elif prefers or mark(parts.get("label")):  # The rating is that of the answer to the last question.
+        _mask(messages[: max((n for n, one in enumerate(messages) if one["role"] == "user"), default=0)])
     system = _cell(parts.get("system"), fields.get("system", ""))
     if system and messages and messages[0]["role"] != "system":
         messages.insert(0, _message("system", system))
     return messages
+
+
+def is_preference(record: Mapping[str, object], fields: Mapping[str, str]) -> bool:
+    """Whether a record has a preferred answer, which takes the place of any other."""
+    return "chosen" in fields and record.get(fields["chosen"]) not in (None, "", [])
 
 
 def tools_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[dict[str, Any]]:
@@ -63,36 +81,59 @@ def tools_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[di
     return []
 
 
-def _exchange(parts: Mapping[str, object], fields: Mapping[str, str]) -> list[Message]:
-    """Returns the messages of a record with a prompt and a completion, each a text or a list of messages."""
-    prompt, completion = (with_messages(parts[part]) for part in ("prompt", "completion"))
-    if is_message_list(prompt):
-        messages = list(_listed(prompt, fields["prompt"]))
+def _exchange(parts: Mapping[str, object], fields: Mapping[str, str], answer: str) -> list[Message]:
+    """Returns the messages of a record with a prompt and the part ``answer``, each a text or a list of messages."""
+    if is_message_list(prompt := with_messages(parts.get("prompt"))):
+        messages = _mask(list(_listed(prompt, fields["prompt"])))
     else:
         texts = (_cell(parts.get(part), fields.get(part, "")) for part in ("prompt", "input"))
         messages = [_message("user", text)] if (text := "\n\n".join(filter(None, texts))) else []
-    if is_message_list(completion):
-        answers = list(_listed(completion, fields["completion"]))
-    else:
-        answers = [_message("assistant", _cell(completion, fields["completion"]))]
+    answers = _answers(parts[answer], fields[answer])
+    if answer == "chosen" and answers[0]["role"] != "assistant":  # It repeats the prompt.
+        return answers
     if not messages:
-        if any(answer["content"] or "tool_calls" in answer for answer in answers):
+        if any(one["content"] or "tool_calls" in one for one in answers):
             raise InvalidData(
-                f"{fields['prompt']!r} is empty, but there is an answer: fill it in, or remove the example"
+                f"{fields.get('prompt', 'prompt')!r} is empty, but there is an answer: fill it in, or remove the example"
             )
         return []
     return [*_history(parts.get("history"), fields.get("history", "")), *messages, *answers]
 
 
+def _answers(value: object, name: str) -> list[Message]:
+    """Returns the messages of a completion: a text, a message or a list of messages."""
+    listing = with_messages(value)
+    if is_message_list([listing]):
+        listing = [listing]
+    return list(_listed(listing, name)) if is_message_list(listing) else [_message("assistant", _cell(value, name))]
+
+
+def _preferred(messages: list[Message], chosen: list[Message]) -> list[Message]:
+    """Returns a conversation with the ``chosen`` answer in place of any last one. ``chosen`` may be the whole conversation."""
+    if chosen[0]["role"] != "assistant":
+        return chosen
+    return [*(messages[:-1] if messages and messages[-1]["role"] == "assistant" else messages), *chosen]
+
+
+def _mask(messages: list[Message]) -> list[Message]:
+    """Excludes the answers among the messages from the loss, in place."""
+    for message in messages:
+        if message["role"] == "assistant":
+            message[MASKED] = True
+    return messages
+
+
 def with_messages(value: object) -> object:
-    """Returns the list of messages that a cell holds as JSON, or else the cell."""
-    if isinstance(value, str) and value.lstrip().startswith("["):
+    """Returns the message or the list of messages that a cell holds as JSON, or else the cell."""
+    if isinstance(value, str) and value.lstrip().startswith(("[", "{")):
         try:
-            listed = DECODER.decode(value)
+            decoded = DECODER.decode(value)
         except (ValueError, RecursionError):
             return value
-        if is_message_list(listed) and "role" in listed[0] and listed[0].keys() & {"content", "tool_calls"}:
-            return listed
+        first = decoded[0] if is_message_list(decoded) else decoded
+        keys = first.keys() if isinstance(first, dict) else set()
+        if ("role" in keys and keys & {"content", "tool_calls"}) or keys >= {"from", "value"}:
+            return decoded
     return value
 
 
@@ -124,23 +165,37 @@ def _listed(value: object, name: str) -> Iterator[Message]:
         _refuse_untrainable("role", role)
         if plain(role) not in ROLES:
             raise InvalidData(f"{place}: found the role {role[:40]!r}, expected system, user, assistant or tool")
-        if str(entries.get("weight")) in ("0", "0.0", "False") and ROLES[plain(role)] == "assistant":
-            raise InvalidData(
-                f"{place}: found weight 0, but all answers are trained on: remove the weight, or the example"
-            )
         content = entries.get("value") if entries.get("content") is None else entries["content"]
         if plain(role) == "functioncall":
             calls, content = content, ""
         if ROLES[plain(role)] == "tool":
             yield _tool_result(entries, content, place)
         elif ROLES[plain(role)] == "assistant":
-            reasoning = next((entries[key] for key in _REASONING_FIELDS if isinstance(entries.get(key), str)), "")
-            optional = {**dict.fromkeys(REASONING_KEYS, reasoning), "tool_calls": calls and read_calls(calls, place)}
-            yield _message("assistant", _content(content, place)) | {key: one for key, one in optional.items() if one}
+            yield _answer(given, entries, content, place) | ({"tool_calls": read_calls(calls, place)} if calls else {})
         elif calls is None:
             yield _message(ROLES[plain(role)], _content(content, place))
         else:
             raise InvalidData(f"{place}: found tool calls with the role {role[:40]!r}, expected assistant")
+
+
+def _answer(given: Mapping[str, object], entries: Mapping[str, Any], content: object, place: str) -> Message:
+    """Returns an answer without its calls. Its reasoning is in a field of its own, or among the parts of its ``content``."""
+    reasoning = next(filter(None, (_only_text(entries.get(key)) for key in USUAL["reasoning"])), "")
+    if isinstance(content, list):
+        thoughts = [part for part in content if isinstance(part, dict) and part.get("type") in _REASONING_PARTS]
+        reasoning = reasoning or "\n".join(_part_text(part, place) for part in thoughts)
+        content = [part for part in content if part not in thoughts]
+    masked = {MASKED: True} if is_masked(given) else {}
+    return _message("assistant", _content(content, place)) | _reasoning(reasoning) | masked
+
+
+def _reasoning(text: str) -> Message:
+    return dict.fromkeys(REASONING_KEYS, text) if text else {}
+
+
+def _only_text(value: object) -> str:
+    """Returns a text, and '' for another value: a field with the name of reasoning may also be a switch."""
+    return str(value) if isinstance(value, str) and value.strip().lower() not in ("true", "false") else ""
 
 
 def _tool_result(entries: Mapping[str, Any], content: object, place: str) -> Message:
@@ -159,10 +214,16 @@ def _content(value: object, place: str) -> str:
     for part in value:
         kind = part.get("type") or "text" if isinstance(part, dict) else "text"
         _refuse_untrainable("content type", str(kind))
-        if kind not in _TEXT_PARTS or (isinstance(part, dict) and "text" not in part):
+        if kind not in _TEXT_PARTS:
             raise InvalidData(f"{place}: found the part {excerpt(part)}, expected text")
-        texts.append(_text(part["text"] if isinstance(part, dict) else part, place))
+        texts.append(_part_text(part, place) if isinstance(part, dict) else _text(part, place))
     return "\n".join(texts)
+
+
+def _part_text(part: Mapping[str, object], place: str) -> str:
+    if part.keys().isdisjoint(_PART_KEYS):
+        raise InvalidData(f"{place}: found the part {excerpt(part)}, expected its text under the key 'text' or 'value'")
+    return _text(next((part[key] for key in _PART_KEYS if part.get(key) is not None), None), place)
 
 
 def _cell(value: object, name: str) -> str:

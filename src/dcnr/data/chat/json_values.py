@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import json
 from typing import Any
 
@@ -23,6 +24,16 @@ def with_numbers(value: Any) -> Any:
     if isinstance(value, list):
         return list(map(with_numbers, value))
     return json.loads(value) if isinstance(value, _Number) else value
+
+
+def as_json(value: Any) -> Any:
+    """Converts what ``datasets`` and pandas make of JSON values: arrays of lists, and times of texts such as ``2026-03-01``.
+    Raises ``TypeError`` for other objects, as the ``default`` of ``json.dumps`` must."""
+    if isinstance(value, datetime.date):
+        return value.isoformat().removesuffix("T00:00:00")
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(f"found a value of the type {type(value).__name__}")
 
 
 def excerpt(value: object) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import json
 from array import array
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,11 +15,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.data.chat.chat_format import ChatFormat
-from dcnr.data.chat.examples import ChatTokenizer, Tokenized
+from dcnr.data.chat.examples import NO_ANSWER, ChatTokenizer, Tokenized
 from dcnr.data.chat.records import Conversation
+from dcnr.data.chat.targets import Remark
 from dcnr.data.text.token_files import StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import load_tokenizer
-from dcnr.dataservice.preparation import PreparedDataset, check_split
+from dcnr.dataservice.preparation import SHARED, SHARED_REMEDY, PreparedDataset, check_split
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
 from dcnr.inference.chat.templates import ChatTemplates
@@ -41,7 +43,7 @@ from dcnr.session.release import Release
 
 SHARD_BYTES = 4 << 20
 SHOWN_PLACES = 3
-"""Number of left-out conversations whose place is named, for each reason."""
+"""Number of conversations whose place is named, for each remark."""
 
 Rows = NDArray[np.intp]
 """Indexes of spooled examples."""
@@ -50,51 +52,72 @@ Progress = Callable[[str, int, int], None]
 
 
 @dataclass(slots=True)
-class _LeftOut:
-    """The conversations that were left out for one reason."""
+class _Places:
+    """The conversations or answers to which one remark applies."""
 
     count: int = 0
-    places: list[str] = field(default_factory=list)
+    places: dict[str, None] = field(default_factory=dict)
+    """The first few conversations."""
+    more: int = 0
+    """Number of those that are counted in other conversations."""
 
     def add(self, where: str) -> None:
         self.count += 1
-        if self.count <= SHOWN_PLACES:
-            self.places.append(where)
+        if where in self.places or len(self.places) < SHOWN_PLACES:
+            self.places[where] = None
+        else:
+            self.more += 1
 
     def __str__(self) -> str:
-        more = self.count - len(self.places)
-        return "; ".join(self.places) + (f"; and {more:,} more" if more else "")
+        return "; ".join(self.places) + (f"; and {self.more:,} more" if self.more else "")
 
 
 class _Spool:
     """Unpadded examples in temporary files. Memory holds 20 bytes for each."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit: int) -> None:
+        """``limit``: the positions that an example may take."""
+        self._limit = limit
         self._files = [TokenFile(Column(name=name, dtype="int64", shape=())) for name in ("tokens", "targets")]
         self.starts = array("q", [0])
         """Position of each example in the files; the last value is their end."""
         self.answer_tokens = array("I")
         self.hashes = array("Q")
         """Hash of each example's conversation."""
-        self.conversations = self.needed = 0
-        self.too_long, self.unanswered, self.refused = _LeftOut(), _LeftOut(), _LeftOut()
+        self.conversations = self.needed = self.unanswered = 0
+        self.too_long, self.refused = _Places(), _Places()
+        self.remarks = defaultdict[Remark, _Places](_Places)
+        self._training: NDArray[np.uint64] | None = None
+        """The sorted hashes of the training examples, once validation examples follow."""
+
+    def end_training(self) -> int:
+        """Returns the number of examples so far. A later one that repeats one of them is remarked on."""
+        self._training = np.unique(np.array(self.hashes))
+        return len(self.hashes)
 
     def add(self, tokenized: Tokenized) -> None:
         conversation = tokenized.conversation
         self.conversations += 1
         self.needed = max(self.needed, tokenized.length)
-        if tokenized.refused:
-            self.refused.add(conversation.where)
-        elif not tokenized.examples:
-            (self.too_long if tokenized.answers else self.unanswered).add(conversation.where)
+        if tokenized.refused or tokenized.length > self._limit:
+            (self.refused if tokenized.refused else self.too_long).add(conversation.where)
+            return
+        self.unanswered += not tokenized.examples
+        for remark in tokenized.remarks:
+            self.remarks[remark].add(conversation.where)
         calls = [call["function"] for message in conversation.messages for call in message.get("tool_calls", ())]
         text = json.dumps([(message["role"], message["content"]) for message in conversation.messages] + calls)
+        digest = int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big")
+        if self._training is not None and tokenized.examples:
+            place = self._training.searchsorted(np.uint64(digest))
+            if digest in self._training[place : place + 1].tolist():
+                self.remarks[SHARED, SHARED_REMEDY].add(conversation.where)
         for example in tokenized.examples:
             for file, values in zip(self._files, (example.tokens[:-1], example.targets), strict=True):
                 file.write(np.array(values))
             self.starts.append(self._files[0].count)
             self.answer_tokens.append(example.mask.count(True))
-            self.hashes.append(int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big"))
+            self.hashes.append(digest)
 
     def values(self, column: int, row: int) -> NDArray[np.int64]:
         start, end = self.starts[row : row + 2]
@@ -131,7 +154,7 @@ def prepare_chats(
     """
     check_split(split or 0.0)
     chat = ChatFormat(tokenizer=load_tokenizer(tokenizer_data), release=release)
-    spool = _Spool()
+    spool = _Spool(context)
 
     async def read() -> int:
         """Fills the spool, and returns the number of examples before those of ``validation``."""
@@ -143,7 +166,7 @@ def prepare_chats(
                     spool.add(tokenized)
                     done += sum(len(message["content"]) for message in tokenized.conversation.messages)
                     progress("tokenizing", done, 0)
-                ends.append(len(spool.hashes))
+                ends.append(spool.end_training())
         return ends[0]
 
     count = asyncio.run(read())
@@ -191,7 +214,7 @@ def prepare_chats(
             tokens=int(lengths[~held].sum()),
             answer_tokens=int(answer_tokens[~held].sum()),
             too_long=spool.too_long.count,
-            unanswered=spool.unanswered.count,
+            unanswered=spool.unanswered,
         ),
     )
     first = Example.from_row(*(spool.values(column, sides[0][0]).tolist() for column in (0, 1)))
@@ -226,7 +249,7 @@ def held_out(hashes: NDArray[np.uint64], split: float | None) -> NDArray[np.bool
 
 
 def _left_out(spool: _Spool, context: int, positions: int | None) -> dict[str, str]:
-    """Names the first conversations that were left out and the remedy, by reason."""
+    """Names the first conversations that were left out or changed, and the remedy, by reason."""
     notes = {}
     if spool.too_long.count:
         most = "" if positions is None else f" (at most {positions:,})"
@@ -234,8 +257,9 @@ def _left_out(spool: _Spool, context: int, positions: int | None) -> dict[str, s
         notes["too long"] = (
             f"{spool.too_long}. The limit is {context:,} tokens, and the longest has at least {spool.needed:,}: shorten them{remedy}"
         )
-    if spool.unanswered.count:
-        notes["no answer"] = f"{spool.unanswered}. Add their answers to train on them"
+    for (heading, explanation), places in spool.remarks.items():
+        count = "" if (heading, explanation) == NO_ANSWER else f"{places.count:,}: "  # The first line counts those.
+        notes[heading] = f"{count}{places}. {explanation}"
     if spool.refused.count:
         notes["refused by the chat template"] = str(spool.refused)
     return notes

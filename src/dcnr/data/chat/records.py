@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Mapping, MutableMapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
-from functools import lru_cache, partial
+from dataclasses import dataclass, replace
+from functools import cache, lru_cache, partial
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 from dcnr.data.chat.fields import (
     NoExample,
@@ -22,12 +23,14 @@ from dcnr.data.chat.fields import (
     plain,
 )
 from dcnr.data.chat.files import RecordFile, extension
-from dcnr.data.chat.forms import Message, messages_of, tools_of
+from dcnr.data.chat.forms import Message, is_preference, messages_of, tools_of
+from dcnr.data.chat.marks import mark
 from dcnr.data.chat.resemblance import resemble_examples
 from dcnr.data.chat.tool_calls import TOOL_FIELDS, link_calls
 from dcnr.data.remote.splits import is_note
 from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
+from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.session.columns import spelled
 from dcnr.session.dataset import listed
 
@@ -36,6 +39,7 @@ GLANCED_RECORDS = 20
 NAMES_MOST = 1000
 """Number of different field names that are remembered for the notes."""
 _EXTENSIONS = (*RECORDS, ".json", *SEPARATED, *PARQUET)
+_TEXTS = ("content", *REASONING_KEYS)
 _SURROGATES = re.compile("[\ud800-\udfff]+")
 
 
@@ -44,10 +48,11 @@ class Conversation:
     """One example for a chat model."""
 
     messages: tuple[Message, ...]
-    """Each has a ``role`` (system, user, assistant or tool) and a ``content``, which may be empty. An answer may have ``tool_calls``."""
+    """Each has a ``role`` (system, user, assistant or tool) and a ``content``, which may be empty. An answer may have reasoning and
+    ``tool_calls``, and may be :data:`~.marks.MASKED`."""
     where: str
     """The file and the line or row of the example, for messages."""
-    tools: Sequence[Mapping[str, object]] = ()
+    tools: Sequence[Mapping[str, Any]] = ()
 
     @property
     def uses_tools(self) -> bool:
@@ -63,7 +68,7 @@ def read_conversations(
 ) -> Generator[Conversation]:
     """Yields the examples of files in order, also those without an answer. Only one record, of at most 16 MiB, is in memory.
 
-    ``columns`` maps ``messages``, ``prompt``, ``completion``, ``system``, ``input`` or ``history`` to the files' names for them.
+    ``columns`` maps parts of an example, such as ``messages``, ``prompt`` and ``completion``, to the files' names for them.
     ``invalid_utf8``: refuse or replace. After the last example, ``notes`` has by heading what the user should know about how the
     files were read. Raises :class:`InvalidData` with the file and the line of a bad record, and :class:`UsageError`.
     """
@@ -73,9 +78,10 @@ def read_conversations(
     remarks: dict[str, None] = {}
     used: dict[str, str] = {}
     seen: dict[str, None] = {}
-    replaced = 0
+    replaced = preferences = 0
     for path in files:
         file = RecordFile(path, chosen, only_unicode=invalid_utf8 == "replace")
+        rates = cache(partial(_rates_answers, replace(file, remarks=[])))
         with closing(file.records()) as records:
             for place, record in records:
                 if all(value in (None, "") for value in record.values()):
@@ -83,9 +89,12 @@ def read_conversations(
                 try:
                     names = tuple(file.names or record)
                     fields = fields_by_names(names)
+                    if "label" in fields and "label" not in chosen and not rates(fields["label"]):
+                        fields = {part: name for part, name in fields.items() if part != "label"}
+                    preferences += is_preference(record, fields)
                     messages, tools = messages_of(record, fields), tools_of(record, fields)
                     link_calls(messages, tools)
-                    replaced += sum(_repair(message, invalid_utf8) for message in messages)
+                    replaced += sum(_repair(one, key, invalid_utf8) for one in messages for key in _TEXTS if key in one)
                 except InvalidData as error:
                     hint = _hint(record) if isinstance(error, NoExample) and not (used or chosen) else ""
                     raise InvalidData(f"{path}, {place}: {error}{hint}") from error
@@ -107,6 +116,9 @@ def read_conversations(
         found = {
             "read as": listed([*columns_read, *remarks]),
             "left out": listed(left_out),
+            "preferences": f"{preferences:,}; the chosen answers are trained, and the rejected ones are not used"
+            if preferences
+            else "",
             "replaced": f"{replaced:,} invalid {'sequence' if replaced == 1 else 'sequences'} by U+FFFD"
             if replaced
             else "",
@@ -114,9 +126,18 @@ def read_conversations(
         notes.update({heading: note for heading, note in found.items() if note})
 
 
+def _rates_answers(file: RecordFile, name: str) -> bool:
+    """Whether a file's field ``name`` only says yes or no, as in KTO data. Otherwise it is a category, which may be 0, too."""
+    with suppress(InvalidData), closing(file.records()) as records:  # The reader reports it.
+        return all(record.get(name) in (None, "") or mark(record[name]) in (0, 1) for _, record in records)
+    return True
+
+
 def _counts(part: str, fields: Mapping[str, str], record: Mapping[str, object]) -> bool:
-    """Whether a part of a record is used: messages take the place of a prompt and a completion beside them."""
-    return part in ("messages", "system") or not record.get(fields.get("messages", ""))
+    """Whether a part of a record is used: messages take the place of a prompt and a completion, and so does a preferred answer."""
+    if part == "completion" and is_preference(record, fields):
+        return False
+    return part not in ("prompt", "completion", "input", "history") or not record.get(fields.get("messages", ""))
 
 
 def _hint(record: Mapping[str, object]) -> str:
@@ -126,9 +147,9 @@ def _hint(record: Mapping[str, object]) -> str:
     return "" if has_example(list(record), {}) else ". For plain text, name its field with `dcnr data add --text-field`"
 
 
-def _repair(message: Message, invalid_utf8: str) -> int:
-    """Replaces the lone surrogates of a message, which stand for invalid bytes or come from JSON escapes, and returns their number."""
-    if message["content"].isascii() or not (found := _SURROGATES.search(message["content"])):
+def _repair(message: Message, key: str, invalid_utf8: str) -> int:
+    """Replaces the lone surrogates of a message's text, which stand for invalid bytes or come from JSON escapes, and returns their number."""
+    if message[key].isascii() or not (found := _SURROGATES.search(message[key])):
         return 0
     if invalid_utf8 != "replace":
         code = ord(found[0][0])
@@ -138,7 +159,7 @@ def _repair(message: Message, invalid_utf8: str) -> int:
         raise InvalidData(
             f"found {problem}. Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD there"
         )
-    message["content"], count = _SURROGATES.subn("\ufffd", message["content"])
+    message[key], count = _SURROGATES.subn("\ufffd", message[key])
     return count
 
 

@@ -26,11 +26,13 @@ def resemble_examples(
         for name, value in record.items():
             cells.setdefault(name, []).extend([] if value in (None, "") else [value])
     parts = candidates(list(cells), chosen)
-    prompts, answers = set(parts.get("prompt", ())), set(parts.get("completion", ()))
+    prompts, answers = set(parts.get("prompt", ())), {*parts.get("completion", ()), *parts.get("chosen", ())}
     chats = {name for name, values in cells.items() if any(is_message_list(with_messages(one)) for one in values)}
     texts = chats | {name for name, values in cells.items() if any(map(_is_text, values))}
     sentences = chats | {name for name in texts if any(_SENTENCE.search(str(one)[:200]) for one in cells[name])}
     numbers = {name for name, values in cells.items() if is_table and values and name not in texts}
+    if prompts & texts and answers & texts:  # Marks of such examples are no features.
+        numbers -= {*parts.get("label", ()), *parts.get("weight", ())}
     # A model of numbers leaves out the columns of text, so with such columns it takes more to call them examples.
     has_features = any(name in prompts or not (name in answers or _is_index(cells[name])) for name in numbers)
     has_text_field = any(plain(name) == "text" for name in texts)

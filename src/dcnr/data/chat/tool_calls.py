@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from dcnr.data.chat.arguments import conformed, without_nulls
 from dcnr.data.chat.json_values import excerpt, with_numbers
 from dcnr.errors import InvalidData
 from dcnr.inference.chat.tools import NAME, template_call, template_tool
@@ -48,7 +49,7 @@ def _functions(value: object, place: str, member: str) -> Iterator[tuple[dict[st
 
 def read_tools(value: object, place: str) -> list[dict[str, Any]]:
     return [
-        template_tool(function["name"], str(function.get("description") or ""), parameters)
+        template_tool(function["name"], str(function.get("description") or ""), without_nulls(parameters))
         for _, function, parameters in _functions(value, place, "parameters")
     ]
 
@@ -62,23 +63,29 @@ def read_calls(value: object, place: str) -> list[dict[str, Any]]:
 
 def link_calls(messages: Sequence[dict[str, Any]], tools: Sequence[dict[str, Any]]) -> None:
     """Turns each answer that is a JSON list of calls of the ``tools``, as in xLAM, into calls. Gives an id to each call without one, and
-    to each result without one that of the next call, as some templates demand."""
+    to each result without one that of the next call, as some templates demand. Conforms arguments to their schemas."""
     numbers, open_ids = count(1), list[str]()
-    names = {tool["function"]["name"] for tool in tools}
+    schemas = {tool["function"]["name"]: tool["function"]["parameters"] for tool in tools}
     for message in messages:
         if (
-            names
+            schemas
             and message["role"] == "assistant"
             and message["content"].startswith("[")
             and "tool_calls" not in message
         ):
             with suppress(InvalidData):
                 calls = read_calls(message["content"], "")
-                if calls and all(call["function"]["name"] in names for call in calls):
+                if calls and all(call["function"]["name"] in schemas for call in calls):
                     message.update(content="", tool_calls=calls)
         if "tool_calls" in message:
             for call in message["tool_calls"]:
                 call["id"] = call["id"] or f"call_{next(numbers)}"
+                function = call["function"]
+                schema = schemas.get(function["name"], {})
+                try:
+                    function["arguments"] = conformed(function["arguments"], schema, schema)
+                except RecursionError as error:
+                    raise InvalidData(f"the arguments of {function['name']} are nested too deeply") from error
             open_ids = [call["id"] for call in message["tool_calls"]]
         elif message["role"] == "tool" and not message["tool_call_id"] and open_ids:
             message["tool_call_id"] = open_ids.pop(0)

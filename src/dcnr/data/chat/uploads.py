@@ -7,6 +7,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path, PurePosixPath
 
+from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import read_conversations
 from dcnr.data.compressed import is_compressed
 from dcnr.dataservice.file_kinds import RECORDS, SEPARATED
@@ -31,7 +32,7 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
         raise InvalidData(f"{name[:100]} is empty")
     examples: list[RatedExample] = []
     notes: dict[str, str] = {}
-    size_bytes = unanswered = 0
+    size_bytes = unanswered = masked = 0
     with tempfile.TemporaryDirectory(prefix="dcnr-upload-") as folder:
         (path := Path(folder) / f"upload{extension}").write_bytes(content)
         try:
@@ -40,6 +41,9 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
                     check_batch(count)
                     if conversation.uses_tools:
                         raise InvalidData(f"{conversation.where}: examples with tools cannot be submitted for review")
+                    if any(MASKED in one for one in conversation.messages):  # All answers of a submission are trained.
+                        masked += 1
+                        continue
                     *prompt, answer = ({key: one[key] for key in ("role", "content")} for one in conversation.messages)
                     if answer["role"] != "assistant" or not answer["content"].strip():
                         unanswered += 1
@@ -52,5 +56,8 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
                     check_batch(len(examples), size_bytes)
         except (InvalidData, UsageError) as error:
             raise InvalidData(_OPTIONS.sub(f". {_ADVICE}", str(error)[:2000]).replace(str(path), name[:100])) from error
+    if masked and not examples:
+        raise InvalidData(f"{name[:100]}: every example has an answer that is marked as bad or as context")
     check_batch(len(examples))
-    return examples, notes | ({"without an answer": f"{unanswered:,} left out"} if unanswered else {})
+    counts = {"without an answer": unanswered, "with a bad answer, or one that is only context": masked}
+    return examples, notes | {heading: f"{count:,} left out" for heading, count in counts.items() if count}

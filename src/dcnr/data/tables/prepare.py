@@ -13,7 +13,7 @@ from numpy.typing import ArrayLike, NDArray
 from dcnr.data.tables.combined import FEWER_DIGITS
 from dcnr.data.tables.files import Table, complete, joined, read_tables
 from dcnr.data.tables.series import Contents, Series, TableOptions, composed, index_notes, labelled, shown_labels
-from dcnr.dataservice.preparation import PreparedDataset, check_split, held_out, shard_of
+from dcnr.dataservice.preparation import PreparedDataset, check_split, held_out, shard_of, shared_rows
 from dcnr.errors import InvalidData
 from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly, standard
 from dcnr.session.dataset import IGNORED_TARGET, Classes, Column, Ignored, Manifest, Shard, Split, kept_name, listed
@@ -101,6 +101,9 @@ def prepare_columns(
         "split": f"{splits[0].count:,} rows for training, {splits[1].count:,} for validation",
         "first row": listed(f"{key} = {_shown_value(value[0])}" for key, value in train.items()),
     }
+    if splits[1].count and validation is not None:
+        train_hashes, held_hashes = (map(hash, _row_bytes([side[key] for key in train])) for side in (train, held))
+        understood |= shared_rows(train_hashes, held_hashes, "row")
     if chosen is not None and splits[1].count > MUCH_HELD_OUT * split * count:
         understood["held out"] = (
             f"{splits[1].count:,} of {count:,} rows, because the table has few different rows and equal ones stay together; "

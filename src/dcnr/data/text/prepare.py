@@ -7,7 +7,7 @@ import os
 import shutil
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,7 @@ from dcnr.config import LIMITS
 from dcnr.data.text.documents import Chunk, Corpus, Unreadable
 from dcnr.data.text.encoding import encode
 from dcnr.data.text.files import data_files, default_name
-from dcnr.data.text.splitting import CorpusScan, HoldOut, survey
+from dcnr.data.text.splitting import CorpusScan, HoldOut, hashed, survey
 from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import BYTE_TOKENS, Tokenizer, Unsuitable, byte_tokenizer, load_tokenizer, train_tokenizer
 from dcnr.data.text.unreadable import all_unreadable, readable
@@ -60,6 +60,7 @@ def prepare_text(
     others: Sequence[Path] = (),
     dask: str = "",
     progress: Progress | None = None,
+    hashes: MutableSequence[int] | None = None,
 ) -> PreparedDataset:
     """Read, tokenize and split text. ``paths`` are files, folders (recursively) or globs; ``files`` is their expansion, if known.
 
@@ -68,7 +69,8 @@ def prepare_text(
     ``context``: tokens per sequence; shorter text is refused. ``invalid_utf8``: ``refuse``, or ``replace`` by U+FFFD. ``text_field``: the
     text field of JSON Lines and parquet files, by default ``text``. ``lossy``: accept a tokenizer that changes the text.
     ``skip_unreadable``: leave out damaged and non-text files; otherwise the error names all of them, also among ``others``, which the
-    caller reads later. ``dask``: the address of a Dask scheduler whose workers encode the text, with the same result.
+    caller reads later. ``dask``: the address of a Dask scheduler whose workers encode the text, with the same result. ``hashes``
+    gets a hash of each document.
 
     Raises :class:`InvalidData` with the file's name and the reason, and :class:`UsageError` for invalid options.
     """
@@ -87,7 +89,8 @@ def prepare_text(
     _check_size(described, stored_bytes, encoder)
     sample_bytes = min(max(TRAINING_BYTES, TRAINING_BYTES_PER_TOKEN * vocab), TRAINING_BYTES_MOST) if vocab else 0
     try:
-        scan = survey(corpus.pieces(), sample_bytes, lambda: report("reading", corpus.read_bytes, stored_bytes))
+        pieces = corpus.pieces() if hashes is None else hashed(corpus.pieces(), hashes)
+        scan = survey(pieces, sample_bytes, lambda: report("reading", corpus.read_bytes, stored_bytes))
     except Unreadable as error:
         raise all_unreadable(error, corpus, others, lambda done: report("checking the other files", done, 0)) from error
     if not scan.documents:

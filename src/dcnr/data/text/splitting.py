@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import heapq
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -121,6 +121,17 @@ class CorpusScan:
         if not held and len(buckets) > 1:
             chosen[buckets[np.abs(self.sizes[buckets] - target_bytes).argmin()]] = True
         return HoldOut(held=chosen)
+
+
+def hashed(pieces: Iterable[Chunk], hashes: MutableSequence[int]) -> Iterator[Chunk]:
+    """Yields the chunks of a corpus, and appends a hash of each document to ``hashes``, which only this process can compare."""
+    value = 0
+    for text, last in pieces:
+        value = hash((value, text))
+        if last:
+            hashes.append(value)
+            value = 0
+        yield text, last
 
 
 def survey(pieces: Iterable[Chunk], sample_bytes: int, on_progress: Callable[[], None]) -> CorpusScan:

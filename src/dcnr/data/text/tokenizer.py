@@ -142,6 +142,11 @@ class Tokenizer:
                 text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
         return text
 
+    @staticmethod
+    def unescape(text: str) -> str:
+        """Remove the marks of :meth:`escape`, as tokenizing and decoding would."""
+        return text.replace(_BREAK, "")
+
     @cached_property
     def _special_initials(self) -> frozenset[str]:
         return frozenset(name[:1] for name in self.special.values())

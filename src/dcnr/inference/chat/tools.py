@@ -29,6 +29,8 @@ class CallFormat:
     separator: str = ""
     """'' = a message has only one call."""
     closing: str = ""
+    space: str = ""
+    """The whitespace that the model writes around ``begin``."""
     short_ids: bool = False
     """Whether the template demands call ids of nine letters or digits. The model may write them into its calls."""
 
@@ -40,9 +42,7 @@ class CallFormat:
             else one["name"] + ARGUMENTS + json.dumps(one["arguments"], ensure_ascii=False)
             for one in functions
         )
-        # A closing marker on a line of its own has its counterpart on one, too.
-        space = "\n" if self.closing.startswith("\n") else ""
-        return self.begin + space + self.opening + self.separator.join(texts) + self.closing
+        return self.begin + self.space + self.opening + self.separator.join(texts) + self.closing
 
 
 CALL_FORMATS = (
@@ -51,6 +51,7 @@ CALL_FORMATS = (
         begin="<tool_call>",
         separator="\n</tool_call>\n<tool_call>\n",
         closing="\n</tool_call>",
+        space="\n",
     ),
     CallFormat(
         name="Mistral with [ARGS]",
