@@ -133,3 +133,37 @@ async def test_openai_agents(trip, streams, monkeypatch):
             result = await Runner.run(agent, "Where?", run_config=config)
     assert result.final_output.model_dump() == json.loads(OSLO)
     assert "2 days of rain in Oslo" in model.prompts[1]
+
+
+@pytest.mark.parametrize("streams", [False, True])
+async def test_openai_agents_with_a_custom_tool_and_a_namespace(trip, streams, monkeypatch):
+    from agents import Agent, CustomTool, RunConfig, Runner, ToolSearchTool, function_tool, tool_namespace
+
+    shout = CustomTool(name="shout", description="Shouts.", on_invoke_tool=lambda _, text: text.upper())
+    tools = tool_namespace(name="sky", description="The sky.", tools=[function_tool(weather, defer_loading=True)])
+    model = Scripted(script=[call("sky.weather", OSLO), call("shout", '{"input": "umbrella"}'), "Done."])
+    async with served(model) as address:
+        monkeypatch.setenv("OPENAI_BASE_URL", f"{address}/v1")
+        agent = Agent(name="planner", model="current", tools=[shout, *tools, ToolSearchTool()])
+        config = RunConfig(tracing_disabled=True)
+        if streams:
+            result = Runner.run_streamed(agent, "Where?", run_config=config)
+            assert [event async for event in result.stream_events()]
+        else:
+            result = await Runner.run(agent, "Where?", run_config=config)
+    assert result.final_output == "Done."
+    assert all(text in model.prompts[2] for text in (*model.script[:2], "2 days of rain in Oslo", "UMBRELLA"))
+
+
+async def test_custom_calls_validate_against_the_types_of_openai(trip):
+    from openai.types.chat import ChatCompletion
+    from openai.types.responses import ResponseStreamEvent
+    from pydantic import TypeAdapter
+
+    tools = [{"type": "custom", "name": "shout"}]
+    async with asked(Scripted(script=[call("shout", '{"input": "a"}')])) as session:
+        chat = ChatCompletion.model_validate((await post(session, CHAT, messages=HELLO, tools=tools))[1])
+        lines = [event.partition("data: ")[2] for event in await events(session, RESPONSES, input="Hi", tools=tools)]
+    *_, added, delta, done, item, _ = map(TypeAdapter(ResponseStreamEvent).validate_json, lines)
+    assert (added.item.input, delta.delta, done.input, item.item.input) == ("", "a", "a", "a")
+    assert chat.choices[0].message.tool_calls[0].custom.input == "a"

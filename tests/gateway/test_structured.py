@@ -190,7 +190,6 @@ def deep(levels):
 
 
 UNIQUE = {"type": "object", "properties": {"a": {"type": "array", "uniqueItems": True}}}
-BAD_CALL = {"role": "assistant", "tool_calls": [{"function": {"name": "f", "arguments": "{"}}]}
 
 
 @pytest.mark.parametrize(
@@ -213,7 +212,6 @@ BAD_CALL = {"role": "assistant", "tool_calls": [{"function": {"name": "f", "argu
         (CHAT, "tools[1].function.name", {"tools": TOOLS[:1] * 2}),
         (CHAT, "tools[0].name", {"tools": [{"name": 'a"b'}]}),
         (CHAT, "tools", {"tools": TOOLS * 65}),
-        (CHAT, "messages[0].tool_calls[0].function.arguments", {"messages": [BAD_CALL]}),
         (CHAT, "logit_bias.258", {"logit_bias": {"258": 1}}),
         (CHAT, "logit_bias.5", {"logit_bias": {"5": 101}}),
         (RESPONSES, "text.format.schema.properties.a", {"text": {"format": {"type": "json_schema", "schema": UNIQUE}}}),

@@ -1,6 +1,7 @@
 """Grammars and logit bias in the engine: valid answers, equal tokens after a failover, audits, and refusals with their place."""
 
 import asyncio
+import json
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count
@@ -107,7 +108,8 @@ A, B = ({"type": "object", "properties": {name: {"type": "null"}}, "required": [
     ("schema", "takes_more"),
     [
         (A, False),
-        ({"properties": {}, "uniqueItems": False, "format": "path"}, False),
+        (A | {"uniqueItems": False, "format": "path"}, False),
+        ({"type": "object", "properties": {}}, True),
         ({"anyOf": [A, {"type": "null"}]}, False),
         (A | {"additionalProperties": True}, True),
         (A | {"required": ["a", "b"]}, True),
@@ -132,6 +134,24 @@ def test_an_object_gets_only_its_listed_properties_unless_the_schema_needs_more(
 )
 def test_other_spellings_do_not_escape_a_schema(schema, valid, invalid):
     assert (accepts(schema, valid), accepts(schema, invalid)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("schema", "valid", "invalid"),
+    [
+        ({"type": "string", "nullable": True}, ["a", None], [1]),
+        ({"type": "string", "enum": ["a"], "nullable": True}, ["a", None], ["b"]),
+        ({"allOf": [{"$ref": "#/$defs/a"}], "nullable": True, "$defs": {"a": A}}, [{"a": None}, None], [{}]),
+        ({"anyOf": [A, B], "nullable": True}, [{"b": None}, None], [{}]),
+        ({"properties": {"nullable": {"type": "boolean"}}}, [{"nullable": True}], [{"nullable": None}]),
+        ({"type": "integer", "minimum": -(2**63), "maximum": 2**63 - 1}, [2**62 + 1, -(2**62)], [2**63, -(2**63) - 1]),
+        ({"type": "integer", "exclusiveMaximum": 2**60}, [2**60 - 500], [2**60]),
+        ({"type": "string", "pattern": "b"}, ["abc"], ["ac"]),
+        (A | {"anyOf": [B, {"required": ["c"]}]}, [{"a": None, "b": None}, {"a": None, "c": 1}], [{"a": None}]),
+    ],
+)
+def test_values_that_a_schema_plainly_means_are_possible(schema, valid, invalid):
+    assert [value for value in (*valid, *invalid) if accepts(schema, json.dumps(value))] == valid
 
 
 def test_the_installed_llguidance_is_the_one_that_clients_ask_for():

@@ -12,7 +12,9 @@ from starlette.routing import Route
 from dcnr.gateway.generation import gateway_of, read_chat, read_request
 from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import logprob_entries
+from dcnr.gateway.tools import Tool
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
+from dcnr.inference.chat.output import ToolCall
 from dcnr.protocol.inference import STOP
 
 
@@ -32,8 +34,7 @@ async def _chat(request: Request) -> Response:
             message |= {"reasoning": part.reasoning, "reasoning_content": part.reasoning}
         if part.calls:  # They all come in the last chunk.
             message["tool_calls"] = [
-                {"id": f"call_{secrets.token_hex(12)}", "type": "function", "function": call._asdict()}
-                | ({"index": index} if key == "delta" else {})
+                _call_entry(call, generation.tools[call.name]) | ({"index": index} if key == "delta" else {})
                 for index, call in enumerate(part.calls)
             ]
         logprobs = {"content": logprob_entries(model.tokenizer, part)} if scored else None
@@ -52,6 +53,11 @@ async def _chat(request: Request) -> Response:
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
     return await respond(gateway, ChoiceWriter(generation, choice_format))
+
+
+def _call_entry(call: ToolCall, tool: Tool) -> dict[str, Any]:
+    kind, details = "custom" if tool.custom else "function", {"name": call.name, **tool.payload(call.arguments)}
+    return {"id": f"call_{secrets.token_hex(12)}", "type": kind, kind: details}
 
 
 ROUTES = (Route("/v1/chat/completions", _chat, methods=["POST"]),)

@@ -15,8 +15,9 @@ from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
-from dcnr.gateway.structured import Structure, read_logit_bias, read_structure
+from dcnr.gateway.structured import Structure, compiled, read_logit_bias, read_structure
 from dcnr.gateway.text_stream import CompletionParams
+from dcnr.gateway.tools import Tool
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.chat.output import reasoning_markers
 from dcnr.inference.constraints.sandbox import GrammarSandbox
@@ -84,6 +85,8 @@ class GenerationRequest:
     prompts: Sequence[tuple[int, ...]]
     completions: Sequence[CompletionParams]
     """The parameters of each completion: ``n`` per prompt, in the order of the prompts."""
+    tools: Mapping[str, Tool]
+    """The tools that may be called, by the names that the model writes."""
     stream: bool
     include_usage: bool
     """Whether a stream ends with a ``usage`` event. A response that is not streamed always has ``usage``."""
@@ -166,6 +169,7 @@ async def read_generation(
         model=model,
         prompts=prompts,
         completions=completions,
+        tools=structure.tools,
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),
         continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
@@ -184,7 +188,7 @@ async def _read_constraint(
             )
         if not model.ends:
             raise fields.refused(field, "this model has no end token, with which a constrained completion ends")
-        await gateway.grammars.check(grammar, field, structure.schemas)
+        grammar = (await compiled(structure, field, model, gateway.grammars, gateway.limits)).grammar
     return Constraint(grammar=grammar, logit_bias=logit_bias) if grammar or logit_bias else None
 
 

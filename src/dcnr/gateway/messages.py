@@ -7,12 +7,12 @@ from typing import Any
 
 from dcnr.config import Limits
 from dcnr.gateway.errors import check_length
-from dcnr.gateway.fields import Fields, parsed_json
+from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import Prompt, TextModel
-from dcnr.gateway.structured import read_tool_name, template_tools
+from dcnr.gateway.tools import read_call, template_tools
 from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS
-from dcnr.inference.chat.tools import reads_tools, template_call, writes_calls
+from dcnr.inference.chat.tools import reads_tools, writes_calls
 
 Message = dict[str, Any]
 """A message as chat templates read it."""
@@ -20,6 +20,7 @@ Message = dict[str, Any]
 _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant", "tool": "tool"}
 """Maps the roles of the API to those of chat templates."""
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text")
+_CALLS = ("function_call", "custom_tool_call")
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
 _TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
@@ -95,16 +96,16 @@ def _add_item(messages: list[Message], item: Fields, template: str) -> None:
             {"role": "assistant", "content": "", **dict.fromkeys(REASONING_KEYS, _read_text(item, "content"))}
         )
         return
-    if kind == "function_call":
-        message, field = {"role": "assistant", "content": "", "tool_calls": [_read_call(item, item, "call_id")]}, "type"
-    elif kind == "function_call_output":
+    if kind in _CALLS:
+        message, field = {"role": "assistant", "content": "", "tool_calls": [read_call(item, "call_id")]}, "type"
+    elif kind.removesuffix("_output") in _CALLS:
         message = {"role": "tool", "content": _read_text(item, "output"), "tool_call_id": item.text("call_id")}
         field = "type"
     elif kind == "message":
         message = _read_message(item)
         field = "role" if message["role"] == "tool" else "tool_calls"
     else:
-        supported = "message, function_call, function_call_output and reasoning"
+        supported = "message, reasoning, and function_call and custom_tool_call with their outputs"
         raise item.refused(
             "type", f"found {kind[:40]!r}, but this gateway stores and executes nothing: it supports {supported}"
         )
@@ -112,7 +113,7 @@ def _add_item(messages: list[Message], item: Fields, template: str) -> None:
         raise item.refused(
             field, "this model's chat template has no tools, so it cannot show the model calls or their results"
         )
-    if last and kind == "function_call":
+    if last and kind in _CALLS:
         last.setdefault("tool_calls", []).extend(message["tool_calls"])
     elif message["role"] == "assistant" and REASONING_KEYS[0] in last and not (last["content"] or "tool_calls" in last):
         last |= message
@@ -131,24 +132,12 @@ def _read_message(fields: Fields) -> Message:
     optional = {
         "name": fields.text("name"),
         **dict.fromkeys(REASONING_KEYS, fields.text("reasoning_content") or fields.text("reasoning")),
-        "tool_calls": [_read_call(call, call.fields("function"), "id") for call in fields.objects("tool_calls")],
+        "tool_calls": [read_call(call, "id") for call in fields.objects("tool_calls")],
     }
     message = {"role": _ROLES[role], "content": _read_text(fields, "content")}
     if role == "tool":
         message["tool_call_id"] = fields.text("tool_call_id")
     return message | {name: value for name, value in optional.items() if value}
-
-
-def _read_call(call: Fields, function: Fields, id_name: str) -> dict[str, Any]:
-    name, arguments = read_tool_name(function), function.get("arguments") or {}
-    if isinstance(arguments, str):
-        try:
-            arguments = parsed_json(arguments)
-        except ValueError as error:
-            raise function.refused("arguments", f"expected a JSON object, but it is {error}") from error
-    if not isinstance(arguments, dict):
-        raise function.wrong("arguments", "a JSON object")
-    return template_call(call.text(id_name), name, arguments)
 
 
 def _read_text(fields: Fields, name: str) -> str:

@@ -18,11 +18,17 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import GenerationRequest, gateway_of, read_chat, read_request
 from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import logprob_entries
+from dcnr.gateway.tools import Tool
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event, respond
 from dcnr.protocol.inference import LENGTH
 
-_ITEMS = {"reasoning": ("rs", "reasoning_text"), "message": ("msg", "output_text"), "function_call": ("fc", "")}
+_ITEMS = {
+    "reasoning": ("rs", "reasoning_text"),
+    "message": ("msg", "output_text"),
+    "function_call": ("fc", ""),
+    "custom_tool_call": ("ctc", ""),
+}
 """For each type of output item, the prefix of its id and the type of its content."""
 
 
@@ -98,12 +104,7 @@ class _ItemWriter(ResponseWriter):
         elif self._is_open("message"):
             self._items[-1]["content"][0]["logprobs"] += logprob_entries(self.generation.model.tokenizer, chunk)
         for call in chunk.calls:
-            yield from self._open(
-                "function_call", call_id=f"call_{secrets.token_hex(12)}", name=call.name, arguments=""
-            )
-            self._items[-1]["arguments"] = call.arguments
-            yield self._item_event("function_call_arguments.delta", delta=call.arguments)
-            yield self._item_event("function_call_arguments.done", arguments=call.arguments, name=call.name)
+            yield from self._add_call(self.generation.tools[call.name], call.arguments)
         if chunk.finish:
             status = "incomplete" if chunk.finish == LENGTH else "completed"
             yield from self._close("completed" if chunk.calls else status)
@@ -128,6 +129,14 @@ class _ItemWriter(ResponseWriter):
             part["logprobs"] += logprobs
         scores = {"logprobs": logprobs} if is_message else {}
         yield self._item_event(f"{part_kind}.delta", content_index=0, delta=text, **scores)
+
+    def _add_call(self, tool: Tool, arguments: str) -> Iterator[bytes]:
+        kind, [(key, text)] = "custom_tool_call" if tool.custom else "function_call", tool.payload(arguments).items()
+        members = {"name": tool.name, **({"namespace": tool.namespace} if tool.namespace else {}), key: ""}
+        yield from self._open(kind, call_id=f"call_{secrets.token_hex(12)}", **members)
+        self._items[-1][key] = text
+        yield self._item_event(f"{kind}_{key}.delta", delta=text)
+        yield self._item_event(f"{kind}_{key}.done", name=tool.name, **{key: text})
 
     def _open(self, kind: str, **members: Any) -> Iterator[bytes]:
         yield from self._close("completed")

@@ -1,8 +1,4 @@
-"""Parses the fields that shape a completion: response formats, tools and ``logit_bias``.
-
-Chat completions nest the details of a tool, a tool choice or a format under the name of its type, and the Responses API does not.
-Both forms are read everywhere.
-"""
+"""Parses the fields that shape a completion, and builds its grammar: response formats, tools and ``logit_bias``."""
 
 from __future__ import annotations
 
@@ -10,25 +6,23 @@ import asyncio
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 from dcnr.config import Limits
+from dcnr.errors import UsageError
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import TextModel
+from dcnr.gateway.tools import Tool, details_of, read_choice, read_tools
 from dcnr.inference.chat.output import OutputFormat
-from dcnr.inference.chat.tools import (
-    CALL_FORMATS,
-    NAME,
-    PLAIN_CALL,
-    CallFormat,
-    reads_tools,
-    template_tool,
-)
+from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, CallFormat, reads_tools
 from dcnr.inference.constraints.grammar import grammar_of
-from dcnr.inference.constraints.schemas import Schema, closed, prepared
+from dcnr.inference.constraints.loosening import loosened, without
+from dcnr.inference.constraints.sandbox import GrammarSandbox
+from dcnr.inference.constraints.schemas import Schema, closed, prepared, refusal
 from dcnr.protocol.inference import LOGIT_BIAS_MOST
 
 _OBJECT: Schema = {"type": "object"}
+_LOOSENINGS_MOST = 3
+"""Most subschemas of tools that are left out one by one because the sandbox refuses them. Each takes a process."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,66 +34,8 @@ class Structure:
     """The schemas to enforce, by their fields in the request."""
     grammar: str = ""
     """'' = sampling is not constrained."""
-
-
-def _details(fields: Fields, kind: str) -> Fields:
-    return fields if fields.get(kind) is None else fields.fields(kind)
-
-
-def _functions(fields: Fields, limits: Limits) -> dict[str, Fields]:
-    """The definitions in a list ``tools``, by their names."""
-    functions = {}
-    for tool in fields.objects("tools", limits.http_tools):
-        if (kind := tool.text("type", "function")) != "function":
-            raise tool.refused(
-                "type", f"only function tools are supported, found {kind[:40]!r}: this gateway executes nothing"
-            )
-        function = _details(tool, kind)
-        if (name := read_tool_name(function)) in functions:
-            raise function.refused("name", f"two tools are named {name!r}")
-        functions[name] = function
-    return functions
-
-
-def read_tool_name(fields: Fields) -> str:
-    if not NAME.fullmatch(name := fields.text("name")):
-        raise fields.wrong("name", "1 to 128 letters, digits or _ - . :")
-    return name
-
-
-def template_tools(fields: Fields, limits: Limits) -> list[dict[str, Any]]:
-    """The tools that the model is shown. With ``tool_choice: "none"`` there are none, so that it does not try to call one."""
-    tools = [
-        template_tool(name, function.text("description"), function.mapping("parameters", "a JSON schema"))
-        for name, function in _functions(fields, limits).items()
-    ]
-    return [] if fields.get("tool_choice") == "none" else tools
-
-
-def _read_choice(fields: Fields, functions: dict[str, Fields], limits: Limits) -> tuple[str, dict[str, Fields]]:
-    """Parses ``tool_choice``. Returns ``auto``, ``required`` or ``named``, and the tools that may be called."""
-    given = fields.get("tool_choice") or "auto"
-    if given in ("auto", "none") or (given == "required" and functions):
-        return ("auto", {}) if given == "none" else (given, functions)
-    if not functions:
-        raise fields.refused("tool_choice", "it needs tools")
-    if not isinstance(given, dict):
-        raise fields.wrong("tool_choice", "auto, none, required or an object that names a function")
-    choice = fields.fields("tool_choice")
-    kind = choice.text("type", "function")
-    details = _details(choice, kind)
-    if kind == "function":
-        mode, chosen = "named", {read_tool_name(details): details}
-    elif kind == "allowed_tools":
-        mode, chosen = details.choice("mode", ("auto", "required")), _functions(details, limits)
-    else:
-        raise choice.refused("type", f"only function tools are supported, found {kind[:40]!r}")
-    for name, place in chosen.items():
-        if name not in functions:
-            raise place.refused("name", f"{name!r} is not among the tools")
-    if not chosen and mode == "required":
-        raise details.wrong("tools", "at least one tool")
-    return mode, {name: functions[name] for name in chosen}
+    tools: Mapping[str, Tool] = field(default_factory=dict)
+    """The tools that may be called, by the names that the model writes."""
 
 
 def _read_format(fields: Fields, limits: Limits) -> dict[str, Schema]:
@@ -107,7 +43,7 @@ def _read_format(fields: Fields, limits: Limits) -> dict[str, Schema]:
     kind = fields.choice("type", ("text", "json_object", "json_schema"))
     if kind != "json_schema":
         return {} if kind == "text" else {fields.path("type"): _OBJECT}
-    details = _details(fields, kind)
+    details = details_of(fields, kind)
     if not isinstance(details.get("schema"), dict):
         raise details.wrong("schema", "a JSON schema as an object")
     return {
@@ -115,11 +51,22 @@ def _read_format(fields: Fields, limits: Limits) -> dict[str, Schema]:
     }
 
 
-def _arguments_schema(function: Fields, limits: Limits) -> Schema:
-    schema = function.mapping("parameters", "a JSON schema") or {"additionalProperties": False}
-    if schema.get("type", "object") != "object":
-        raise function.fields("parameters").wrong("type", '"object"')
-    return prepared(_OBJECT | schema, function.path("parameters"), limits)
+def _arguments_schema(tool: Tool, limits: Limits) -> Schema:
+    if tool.lark:
+        reason = "a Lark grammar cannot be enforced, because the model writes the input as a JSON string"
+        raise refusal(
+            tool.field, (), f'{reason}. Use a regex, or tool_choice "auto", which only shows the grammar to the model'
+        )
+    given = tool.parameters or {"properties": {}}
+    if tool.strict and given.get("type", "object") != "object":
+        raise refusal(tool.field, ("type",), 'expected "object", because arguments are a JSON object')
+    schema = {key: value for key, value in given.items() if key != "nullable"} | _OBJECT
+    # Keywords that are left out may name further properties, so it is closed before.
+    return (
+        prepared(schema, tool.field, limits)
+        if tool.strict
+        else loosened(closed(schema, arguments=True), tool.field, limits)
+    )
 
 
 async def read_structure(
@@ -140,14 +87,15 @@ def _read_structure(
     schemas = _read_format(response_format, limits)
     content = next(iter(schemas.values()), None)
     output = OutputFormat(reasoning=native.reasoning, schema=content)
-    offered = _functions(fields, limits)
-    mode, functions = _read_choice(fields, offered, limits)
-    if functions:
-        tools, size_bytes = dict.fromkeys(functions, _OBJECT), 0
-        for name, function in functions.items():
-            if mode != "auto" or function.flag("strict"):
-                tools[name] = schemas[function.path("parameters")] = _arguments_schema(function, limits)
-                if (size_bytes := size_bytes + len(json.dumps(tools[name]))) > limits.grammar_bytes:
+    offered = read_tools(fields, limits)
+    mode, chosen = read_choice(fields, offered, limits)
+    if chosen:
+        tools, strict_bytes = dict.fromkeys(chosen, _OBJECT), 0
+        for name, tool in chosen.items():
+            if mode != "auto" or tool.strict:
+                schema = schemas[tool.field] = _arguments_schema(tool, limits)
+                tools[name] = closed(schema, arguments=True) if tool.strict else schema
+                if (strict_bytes := strict_bytes + tool.strict * len(json.dumps(schema))) > limits.grammar_bytes:
                     raise fields.refused(
                         "tools", f"their schemas have more than {limits.grammar_bytes:,} bytes without descriptions"
                     )
@@ -158,10 +106,41 @@ def _read_structure(
             call_required=mode != "auto",
             parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
         )
-    constrained = schemas or 0 < len(functions) < len(offered)
-    return Structure(
-        output=output, schemas=schemas, grammar=grammar_of(output, model.tokenizer.special) if constrained else ""
-    )
+    grammar = grammar_of(output, model.tokenizer.special) if schemas or 0 < len(chosen) < len(offered) else ""
+    return Structure(output=output, schemas=schemas, grammar=grammar, tools=chosen)
+
+
+async def compiled(
+    structure: Structure, field: str, model: TextModel, sandbox: GrammarSandbox, limits: Limits
+) -> Structure:
+    """Checks a structure's grammar, and leaves out of tools that are not strict what it refuses. Raises the errors of
+    :meth:`GrammarSandbox.check`, to which ``field`` is passed."""
+    loose = {
+        name: one.field for name, one in structure.tools.items() if one.field in structure.schemas and not one.strict
+    }
+    for attempts_left in range(_LOOSENINGS_MOST, -1, -1) if loose else ():
+        try:
+            await sandbox.check(structure.grammar, field, structure.schemas)
+            return structure
+        except UsageError as error:
+            place = error.argument
+            if place != field and not place.startswith(tuple(loose.values())):
+                raise
+        if place == field or not attempts_left:
+            structure = _with_schemas(structure, model, dict.fromkeys(loose, _OBJECT))
+            break
+        name, own = next(item for item in loose.items() if place.startswith(item[1]))
+        schema = await asyncio.to_thread(without, structure.schemas[own], own, place)
+        structure = _with_schemas(structure, model, {name: await asyncio.to_thread(loosened, schema, own, limits)})
+    await sandbox.check(structure.grammar, field, structure.schemas)
+    return structure
+
+
+def _with_schemas(structure: Structure, model: TextModel, arguments: Mapping[str, Schema]) -> Structure:
+    """Returns a structure in which some tools, given by their names, have other schemas."""
+    output = replace(structure.output, tools={**structure.output.tools, **arguments})
+    schemas = {**structure.schemas, **{structure.tools[name].field: schema for name, schema in arguments.items()}}
+    return replace(structure, output=output, schemas=schemas, grammar=grammar_of(output, model.tokenizer.special))
 
 
 def _call_format(

@@ -16,13 +16,13 @@ from bisect import bisect_left
 from collections.abc import Iterator
 
 from dcnr.inference.constraints.matcher import compile_error, start_error
-from dcnr.inference.constraints.schemas import Path, Schema, json_rule, transform
+from dcnr.inference.constraints.schemas import FORMATS, Path, Schema, json_rule, transform
 
 _STACK_BYTES = 1 << 20
 """Less than the threads of a serving process have, so that a grammar that would overflow their stacks overflows this one."""
 _ADVICE = {
     "coerce_one_of": "oneOf is only supported if its alternatives clearly exclude each other. Use anyOf",
-    "Unknown format": "{}. Remove it, or use pattern, or one of date-time, date, time, duration, email, hostname, ipv4, ipv6, uuid and uri",
+    "Unknown format": "{}. Remove it, or use pattern, or one of " + ", ".join(FORMATS),
     "Unimplemented keys": "{}. These cannot be enforced: remove them. In pydantic, use list instead of set, and str as the key of a dict",
     "fuel exhausted": "it is too complex: simplify its patterns or bounds",
     "": "it cannot be compiled: {}",

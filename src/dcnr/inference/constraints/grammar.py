@@ -72,8 +72,7 @@ class _Builder:
     def add_calls(self, output: OutputFormat, calls: CallFormat) -> None:
         """Adds the rule ``calls``: all that follows the format's ``begin``."""
         alternatives = []
-        for number, (name, given) in enumerate(output.tools.items()):
-            schema = closed(given)
+        for number, (name, schema) in enumerate(output.tools.items()):
             self.rules[f"tool_{number}"] = json_rule(
                 _call_schema(name, schema, calls) if calls.arguments_key else schema
             )

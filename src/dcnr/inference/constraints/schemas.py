@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Callable
 from typing import Any
@@ -15,6 +16,8 @@ Schema = dict[str, Any]
 Path = tuple[str | int, ...]
 """The keys and indexes that lead from a schema to one of its subschemas."""
 
+FORMATS = ("date-time", "date", "time", "duration", "email", "hostname", "ipv4", "ipv6", "uuid", "uri")
+"""The formats of strings that llguidance enforces."""
 _NESTED = frozenset(
     {"items", "prefixItems", "additionalItems", "additionalProperties", "propertyNames", "anyOf", "allOf", "oneOf"}
 )
@@ -25,6 +28,18 @@ _NAMED = frozenset({"properties", "patternProperties", *_DEFINITIONS})
 _ALTERNATIVES = frozenset({"$ref", "anyOf", "oneOf", "enum", "const"})
 _STRUCTURE = _NESTED | _ALTERNATIVES | {"properties", "required", "minProperties"}
 """Keywords that describe the members of a value. One of :data:`_ALTERNATIVES` is intersected with the others beside it."""
+_COMBINING = frozenset(
+    {
+        "allOf",
+        "patternProperties",
+        "if",
+        "dependencies",
+        "dependentRequired",
+        "dependentSchemas",
+        "unevaluatedProperties",
+    }
+)
+"""Keywords with which an object may have properties that another subschema does not list."""
 _DROPPED = frozenset({"title", "description", "examples", "default", "$comment", "$schema", "$id", "x-guidance"})
 """Annotations, and llguidance's options, with which a schema could turn its own keywords off."""
 _ALWAYS_TRUE = (
@@ -37,6 +52,8 @@ _BOUNDS = {"minimum": -1, "exclusiveMinimum": -1, "maximum": 1, "exclusiveMaximu
 """The bounds of numbers, each with the sign of the side that it limits."""
 _EXACT_INTEGER_MOST = 2**53
 """Largest integer up to which llguidance, which reads numbers as float64, keeps all digits."""
+_BOUND_MOST = 2**63 - 1024
+"""Largest float64 that is an int64, as which llguidance reads the bounds of integers."""
 _CONTROL = re.compile(r"[\x00-\x07\x0b\x0e-\x1f\x7f]")
 """The characters that JSON can only write with ``\\u``. llguidance would leave them out."""
 _PATTERN_PART = re.compile(r"\[\^(?:\\.|.)(?:\\.|[^\]\\])*+\]?|\\(?:[xuU]\{?[0-9a-fA-F]{1,8}|.)|.", re.DOTALL)
@@ -89,16 +106,17 @@ def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
         if path and not str(inner.get("$id", "#")).startswith("#"):
             scopes.add(path)
         kept = {key: value for key, value in inner.items() if key not in _DROPPED and (key, value) not in _ALWAYS_TRUE}
-        for key, sign in _BOUNDS.items():  # Narrows limits such as those of int64.
+        for key, sign in _BOUNDS.items():  # Rounds limits such as those of int64 inwards.
             if isinstance(kept.get(key), int) and sign * kept[key] > _EXACT_INTEGER_MOST:
-                kept[key] = sign * _EXACT_INTEGER_MOST
+                most = min(sign * kept[key] - key.startswith("exclusive"), _BOUND_MOST)
+                kept[key] = sign * int(float(most) if float(most) <= most else math.nextafter(most, 0))
         if isinstance(kept.get("pattern"), str):
             kept["pattern"] = _exact_pattern(kept["pattern"])
         if isinstance(keys := kept.get("patternProperties"), dict):
             kept["patternProperties"] = {_exact_pattern(pattern): value for pattern, value in keys.items()}
         return kept
 
-    result: Schema = transform(schema, change)
+    result: Schema = transform(transform(schema, with_null), change)
     subschemas = {("#", *map(str, path)) for path in depths}
     for path, reference in references.items():
         target = tuple(part.replace("~1", "/").replace("~0", "~") for part in unquote(reference).split("/"))
@@ -114,6 +132,19 @@ def prepared(schema: Schema, field: str, limits: Limits) -> Schema:
             f"the schema has {size_bytes:,} bytes without its descriptions, expected at most {limits.grammar_bytes:,}"
         )
         raise refusal(field, (), reason)
+    return result
+
+
+def with_null(schema: Schema, _: Path) -> Schema:
+    """A change for :func:`transform` that spells OpenAPI's ``nullable: true`` in JSON Schema, because llguidance would ignore it."""
+    if schema.get("nullable") is not True:
+        return schema
+    result = {key: value for key, value in schema.items() if key != "nullable"}
+    if "type" in result:
+        result["type"] = [*(result["type"] if isinstance(result["type"], list) else [result["type"]]), "null"]
+    if others := {key: result.pop(key) for key in schema if key in _ALTERNATIVES or key == "allOf"}:
+        alternatives = others["anyOf"] if others.keys() == {"anyOf"} and isinstance(others["anyOf"], list) else [others]
+        result["anyOf"] = [*alternatives, {"type": "null"}]
     return result
 
 
@@ -156,19 +187,24 @@ def _exact_pattern(pattern: str) -> str:
     return "".join(r"[^\x00" + "\\" * (part[2] in "-]") + part[2:] if part.startswith("[^") else part for part in parts)
 
 
-def closed(schema: Schema) -> Schema:
+def closed(schema: Schema, *, arguments: bool = False) -> Schema:
     """Forbids unlisted properties in objects that list theirs and say nothing of others, because small models would invent them
-    without end. A schema that intersects subschemas stays as it is: each of them may list only some properties."""
+    without end. A schema that intersects subschemas stays as it is: each of them may list only some properties.
+
+    An object whose ``properties`` are empty is free-form, unless it is all the ``arguments`` of a tool: then that takes none.
+    """
     intersections = []
 
     def change(inner: Schema, path: Path) -> Schema:
         alternatives = inner.keys() & _ALTERNATIVES
-        if inner.keys() & {"allOf", "patternProperties"} or (alternatives and len(inner.keys() & _STRUCTURE) > 1):
+        if inner.keys() & _COMBINING or (alternatives and len(inner.keys() & _STRUCTURE) > 1):
             intersections.append(path)
         listed, required = inner.get("properties"), inner.get("required", [])
-        if not (isinstance(listed, dict) and isinstance(required, list)) or "minProperties" in inner:
+        if not (isinstance(listed, dict) and isinstance(required, list) and (listed or (arguments and not path))):
             return inner
-        complete = listed.keys() >= set(map(str, required))
+        complete = listed.keys() >= set(map(str, required)) and inner.keys().isdisjoint(
+            {"minProperties", "propertyNames"}
+        )
         return {**inner, "additionalProperties": inner.get("additionalProperties", False)} if complete else inner
 
     result: Schema = transform(schema, change)
