@@ -6,7 +6,6 @@ import json
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -83,13 +82,11 @@ def test_a_cluster_that_cannot_be_used_is_named(
     clusters: list[str], records: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, empty = clusters
-    begun = time.monotonic()
     monkeypatch.setattr(workers, "CONNECT_S", 1.0)
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # It is this test's, and nobody listens there.
-        with pytest.raises(Unreachable, match=r"Dask scheduler tcp://127.* does not answer"):
+        with pytest.raises(Unreachable, match=r"Dask scheduler tcp://127.* does not answer: .* after 1 s"):
             prepare_text(records, dask=f"tcp://127.0.0.1:{silent.getsockname()[1]}")
-    assert time.monotonic() - begun < 30
     monkeypatch.setattr(workers, "version", lambda package: "9")
     with pytest.raises(Unavailable, match="expected 9 as on this machine"):
         prepare_text(records, dask=cluster)

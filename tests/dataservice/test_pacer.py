@@ -2,33 +2,38 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
-import time
 
 import pytest
 
+from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
+from dcnr.devtools.sim.loop import VirtualLoop
+from tests.sim.test_loop import Empty
 
 
-def seconds(pacer: Pacer, *sizes: int) -> float:
-    async def take_all() -> None:
-        async with asyncio.TaskGroup() as group:
-            for size in sizes:
-                group.create_task(pacer.take(size))
+def begin_times(pacer: Pacer, *sizes: int) -> list[float]:
+    """When each of several simultaneous transfers may begin, in virtual seconds."""
+    world = Empty(0, Limits(), trace=False)
+    loop, times = VirtualLoop(world), list[float]()
 
-    begun = time.monotonic()
-    asyncio.run(take_all())
-    return time.monotonic() - begun
+    async def take(size: int) -> None:
+        await pacer.take(size)
+        times.append(loop.time())
+
+    for size in sizes:
+        loop.start(take(size))
+    world.run(lambda: 10**9, lambda: False)
+    return times
 
 
 def test_a_transfer_waits_for_earlier_ones() -> None:
-    assert seconds(Pacer(1_000_000.0), 20_000, 30_000, 10**9) >= 0.05
-    assert seconds(Pacer(1.0), 10**9) < 60.0, "the first one goes at once, whatever its size"
+    assert begin_times(Pacer(1_000_000.0), 20_000, 30_000, 10**9) == pytest.approx([0.0, 0.02, 0.05], abs=1e-5)
+    assert begin_times(Pacer(1.0), 10**9) == [0.0], "the first one goes at once, whatever its size"
 
 
 def test_without_a_limit_nobody_waits() -> None:
-    assert seconds(Pacer(), 10**15, 10**15) < 60.0
+    assert begin_times(Pacer(), 10**15, 10**15) == [0.0, 0.0]
 
 
 @pytest.mark.parametrize("rate", [0.0, -1.0, math.nan])

@@ -6,7 +6,6 @@ import asyncio
 import gc
 import hashlib
 import socket
-import time
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -542,17 +541,15 @@ async def test_a_dead_proxy_in_the_environment_is_not_used(monkeypatch: pytest.M
         await a.linked(b)
 
 
-async def test_throughput_of_64_mib_is_printed() -> None:
+async def test_a_tensor_of_64_mib_arrives_whole_with_and_without_its_digest() -> None:
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
-        value = np.ones(16 << 20, np.float32)
-        for digest in (None, hashlib.sha256(value.tobytes()).hexdigest()):
+        value = np.arange(16 << 20, dtype=np.uint32).view(np.float32)  # No two chunks are equal.
+        for digest in (None, hashlib.sha256(value).hexdigest()):
             before = len(b.events.messages())
-            started_s = time.perf_counter()
             a.send_tensor(b, frame_of(value, digest=digest), value)
             await b.events.count("received", before + 1)
-            passed_s = time.perf_counter() - started_s
-            print(f"64 MiB, {'with' if digest else 'without'} sha256: {64 / passed_s:.0f} MiB/s")  # noqa: T201
+            assert np.array_equal(b.value(b.events.messages()[before]), value)
 
 
 @pytest.mark.parametrize("end_of_writing", ["fails", "never returns"])

@@ -1,4 +1,4 @@
-"""A link between two processes: tensors there and back, throughput, and what a SIGKILL looks like."""
+"""A link between two processes: tensors there and back, and what a SIGKILL looks like."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -48,21 +47,17 @@ async def test_tensors_go_to_another_process_and_back() -> None:
         value = np.random.default_rng(0).standard_normal((16 << 20) // 4).astype(np.float32)
         digest = hashlib.sha256(value.tobytes()).hexdigest()
         for number in range(3):
-            started_s = time.perf_counter()
             handle = a.table.put(value)
             frame = frame_of(value, microbatch=number, digest=digest if number else None)
             a.hub.send(OTHER, replace(frame, tensor=replace(frame.tensor, handle=handle)))
             a.table.release(handle)
             await a.events.count("received", number + 1)
-            passed_s = time.perf_counter() - started_s
-            print(f"16 MiB there and back, sha256 {'on' if number else 'off'}: {32 / passed_s:.0f} MiB/s")  # noqa: T201
         for frame in a.events.messages():
             assert np.array_equal(a.value(frame), value)
-        started_s = time.perf_counter()
         for number in range(200):
             a.hub.send(OTHER, beat(number))
             await a.events.count("received", 4 + number)
-        print(f"round trip: {(time.perf_counter() - started_s) / 200 * 1e6:.0f} us")  # noqa: T201
+        assert [echo.sequence for echo in a.events.messages()[3:]] == list(range(200))
         process.send_signal(signal.SIGKILL)
         await a.events.count("down", 1)
         assert "lost" in a.events.kinds("down")[0][2]

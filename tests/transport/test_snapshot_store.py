@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import socket
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -80,15 +79,23 @@ async def test_states_that_have_to_wait_hold_up_no_other_one(tmp_path: Path) -> 
         assert found == states
 
 
-async def test_states_leave_no_faster_than_the_owner_allows(tmp_path: Path) -> None:
-    """In both directions that they leave by, together. All but the first chunk wait for their turn."""
+async def test_states_leave_no_faster_than_the_owner_allows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In both directions that they leave by, together. Every chunk waits for its turn."""
+    pacer, waited_for = Pacer(20 * len(DATA)), list[int]()
+    take = pacer.take
+
+    async def counted(size: int) -> None:
+        await take(size)
+        waited_for.append(size)
+
+    monkeypatch.setattr(pacer, "take", counted)
     async with serving(tmp_path) as (guard, client):
-        client._pacer = guard.shelf._pacer = Pacer(20 * len(DATA))
-        begun = time.monotonic()
+        client._pacer = guard.shelf._pacer = pacer
         await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
+        assert sum(waited_for) == len(DATA)
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, guard.address) == DATA
-        waits = (2 * len(DATA) - LIMITS.object_chunk_bytes) / (20 * len(DATA))
-        assert time.monotonic() - begun >= waits
+        assert sum(waited_for) == 2 * len(DATA)
+        assert max(waited_for) <= LIMITS.object_chunk_bytes
 
 
 async def test_refusals_come_back_with_their_reasons(tmp_path: Path) -> None:
