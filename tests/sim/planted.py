@@ -44,15 +44,18 @@ CLIENTS, HOSTING, EVALUATION = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Planted:
-    """``invariants``: those that may be the first to see it. ``occasion``: changes the scenarios of all seeds so that it is likely."""
+    """``invariants``: those that may be the first to see it. ``occasion``: changes the scenarios of all seeds so that it is likely;
+    ``None`` = the scenarios in which the store is lost."""
 
     name: str
     patch: Patch
     invariants: frozenset[str]
-    occasion: o.Occasion
+    occasion: o.Occasion | None
 
 
-def _bug(name: str, module: str, old: str, new: str, *invariants: str, occasion: o.Occasion = o.any_seed) -> Planted:
+def _bug(
+    name: str, module: str, old: str, new: str, *invariants: str, occasion: o.Occasion | None = o.any_seed
+) -> Planted:
     patch = Patch(module=module, old=old, new=new)
     return Planted(name=name, patch=patch, invariants=frozenset(invariants), occasion=occasion)
 
@@ -593,5 +596,47 @@ PLANTED = (
         "pass",
         "LiveAndCalm",
         occasion=o.owner_dies_before_a_failure_is_logged,
+    ),
+    _bug(
+        "a mirror gets an entry before its objects",
+        "dcnr.store.mirror.copying",
+        "        last = session.stored.state.last\n",
+        "        last = session.stored.state.last\n"
+        "        for n, data in enumerate(session.waiting, session.copied.state.last + 1):\n"
+        "            await objects.first(self._mirror, f'{log_prefix(id)}{n:020d}', data)\n",
+        "MirrorOrder",
+        occasion=None,
+    ),
+    _bug(
+        "a continued mirror reuses an id",
+        "dcnr.store.mirror.continuing",
+        "lineage.renamed(record)",
+        "record",
+        "NewIds",
+        occasion=None,
+    ),
+    _bug(
+        "a repeated request reuses an id of the lost store",
+        "dcnr.orchestrator.requests.creation",
+        "sessions.succession.lineage.nonce(message.nonce)",
+        "message.nonce",
+        "NewIds",
+        occasion=None,
+    ),
+    _bug(
+        "the lost store is written again when it returns",
+        "dcnr.store.mirror.starting",
+        "unsure=not sure",
+        "unsure=False",
+        "OneHistory",
+        occasion=None,
+    ),
+    _bug(
+        "PNodes that name a successor of the store are not believed",
+        "dcnr.orchestrator.ownership.succession",
+        "in statements[:1]:",
+        "in ():",
+        "OneHistory",
+        occasion=None,
     ),
 )  # fmt: skip
