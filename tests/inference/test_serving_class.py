@@ -1,5 +1,6 @@
 """The known-answer test at start, and the serving classes that follow from it."""
 
+import functools
 import importlib
 
 from dcnr.inference import serving_class as classes
@@ -43,3 +44,23 @@ def test_torch_has_a_class_for_each_cpu():
     fallback, native = find_backend("int8", 1, "pentium"), find_backend("int8", 1)
     found = {serving_class("int8", backend, cpu) for backend in (fallback, native) for cpu in "ab"}
     assert len(found - {KNOWN_ANSWERS["int8"]}) == 4
+
+
+def test_cached_machine_code_gives_the_known_answer_and_a_damaged_file_is_replaced(monkeypatch, tmp_path):
+    optimized, optimize = [], target._optimize
+    monkeypatch.setattr(target, "_cache_folder", tmp_path / "kernels")
+    monkeypatch.setattr(target, "_optimize", lambda *arguments: optimized.append(optimize(*arguments)))
+
+    def compiled_by_a_new_process():
+        optimized.clear()
+        monkeypatch.setattr(binding, "_compiled", functools.cache(binding._compiled.__wrapped__))
+        assert find_backend("int8", 1).fallback == ""
+        return len(optimized)
+
+    count = compiled_by_a_new_process()
+    files = sorted((tmp_path / "kernels").iterdir())
+    assert count == len(files) > 10
+    whole = files[0].read_bytes()
+    files[0].write_bytes(whole[:-1])
+    assert compiled_by_a_new_process() == 1
+    assert files[0].read_bytes() == whole

@@ -24,8 +24,16 @@ from dcnr.cli.show.output import warn
 from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
-OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_KERNELS", "DCNR_OFFER_PORTABLE", "DCNR_TORCH")
-"""``DCNR_`` variables that are not options: processes pass the first five to their children, and ``make`` reads the last."""
+OTHERS = (
+    "DCNR_LIFELINE",
+    "DCNR_PNODES_HERE",
+    "DCNR_HANG_FACTOR",
+    "DCNR_KERNELS",
+    "DCNR_KERNEL_CACHE",
+    "DCNR_OFFER_PORTABLE",
+    "DCNR_TORCH",
+)
+"""``DCNR_`` variables that are not options: processes pass the first six to their children, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")

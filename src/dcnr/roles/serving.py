@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 import threading
+from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("dcnr")
 
-KERNELS = "DCNR_KERNELS"
+KERNELS, KERNEL_CACHE = "DCNR_KERNELS", "DCNR_KERNEL_CACHE"
 FALLBACK = "torch serves many times more slowly, and only machines like this one give the same tokens"
 
 
@@ -69,12 +70,15 @@ def _read_frames(pipes: Pipes) -> None:
 
 def _serve(pipes: Pipes) -> None:
     from dcnr.compute import environment
+    from dcnr.inference.kernels.target import cache_in
     from dcnr.inference.loop import EngineLoop, run_later_stage
     from dcnr.inference.model_runner import load
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.model.io import node_packages
 
+    if folder := os.environ.get(KERNEL_CACHE):
+        cache_in(Path(folder))
     codec = protobuf_codec()
     logger.addHandler(_ToPNode(pipes))
     settings = json.loads(pipes.inbox.get()[2])

@@ -6,6 +6,7 @@ instruction has a fast-math flag, so LLVM neither reorders nor fuses floating-po
 
 from __future__ import annotations
 
+import functools
 import itertools
 import struct
 import threading
@@ -147,6 +148,11 @@ def constant(number: float, kind: str = I64) -> Value:
 
 
 def vector(numbers: Iterable[float], kind: str) -> Value:
+    return _vector(tuple(numbers), kind) if kind == I32 else _vector.__wrapped__(tuple(numbers), kind)
+
+
+@functools.cache  # For the masks of shuffles, which repeat. As keys, 0.0 and -0.0 would be equal.
+def _vector(numbers: tuple[float, ...], kind: str) -> Value:
     elements = [str(constant(number, kind)) for number in numbers]
     return Value(f"<{', '.join(elements)}>", kind, len(elements))
 

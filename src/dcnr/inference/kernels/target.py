@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import hashlib
 import importlib
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
 from dcnr.errors import Unavailable, UsageError
+from dcnr.runtime.durable import replace_whole
 
 NATIVE: Final = "native"
 INSTALL: Final = "pip install 'llvmlite>=0.45'"
@@ -23,6 +27,7 @@ TARGETS: Final = (NATIVE, *_LEVELS, "generic")
 
 _engines: list[Any] = []
 """LLVM's execution engines, which own the machine code. They are never freed, because programs hold its bare addresses."""
+_cache_folder: Path | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,13 +84,36 @@ def find_target(name: str = NATIVE) -> Target:
     )
 
 
+def cache_in(folder: Path) -> None:
+    """Lets this process share machine code with others through ``folder``. Whoever can write there can run code in this process."""
+    global _cache_folder
+    _cache_folder = folder
+
+
 def compile_function(source: str, target: Target) -> int:
     """Compiles a module of LLVM IR, and returns the address of its function ``kernel``. Raises ``RuntimeError`` for invalid IR."""
     llvm = _llvm()
     triple = llvm.get_process_triple()
     machine = llvm.Target.from_triple(triple).create_target_machine(target.cpu, target.features, opt=2, jit=True)
-    module = llvm.parse_assembly(source)
+    inputs = hashlib.sha256(f"{llvm.llvm_version_info} {triple} {target} {source}".encode()).hexdigest()
+    file = None if _cache_folder is None else _cache_folder / inputs
+    code = None if file is None else _cached(file)
+    module = llvm.parse_assembly(source if code is None else "")
     module.triple, module.data_layout = triple, str(machine.target_data)
+    if code is None:
+        _optimize(module, machine)
+    engine = llvm.create_mcjit_compiler(module, machine)
+    if code is not None:
+        engine.add_object_file(llvm.ObjectFileRef.from_data(code))
+    elif file is not None:
+        engine.set_object_cache(lambda _, compiled: _store(file, compiled))
+    engine.finalize_object()
+    _engines.append(engine)
+    return int(engine.get_function_address("kernel"))
+
+
+def _optimize(module: Any, machine: Any) -> None:
+    llvm = _llvm()
     module.verify()
     # The kernels are vectorized and unrolled already. A whole -O2 pipeline would triple the time of a start, and gain nothing.
     passes = llvm.create_new_module_pass_manager()
@@ -94,7 +122,18 @@ def compile_function(source: str, target: Target) -> int:
     passes.add_simplify_cfg_pass()
     passes.add_loop_rotate_pass()
     passes.run(module, llvm.create_pass_builder(machine, llvm.create_pipeline_tuning_options()))
-    engine = llvm.create_mcjit_compiler(module, machine)
-    engine.finalize_object()
-    _engines.append(engine)
-    return int(engine.get_function_address("kernel"))
+
+
+def _cached(file: Path) -> bytes | None:
+    """Returns the machine code in a file of the cache; ``None`` = the file is missing or damaged."""
+    try:
+        data = file.read_bytes()
+    except OSError:
+        return None
+    return data[32:] if data[:32] == hashlib.sha256(data[32:]).digest() else None
+
+
+def _store(file: Path, code: bytes) -> None:
+    with contextlib.suppress(OSError):  # The next process compiles it again.
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_whole(file, hashlib.sha256(code).digest() + code)
