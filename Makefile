@@ -15,7 +15,7 @@ test:
 
 trials:
 	@tools/bootstrap test
-	TRIALS=1 .venv/bin/python -m pytest -m trial -n 3 --dist load
+	TRIALS=all .venv/bin/python -m pytest -m trial -n 3 --dist load
 
 lint:
 	@tools/bootstrap test

@@ -15,6 +15,7 @@ import typer.testing
 from hypothesis import settings
 
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
+from tests import durations
 from tests.coroutines import pytest_pyfunc_call
 from tests.s3_server import _server, s3, s3_alone
 from tests.sources import ROOT
@@ -69,23 +70,30 @@ def pytest_collection(session):
 
 def pytest_collection_finish():
     gc.freeze()
+    gc.set_threshold(20_000)  # Tests go on to load libraries, whose objects stay too.
     gc.enable()
 
 
-LONG = ("e2e", "sim")
-"""Folders whose files take minutes. The former mostly wait, the latter mostly compute."""
+def pytest_configure(config):
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(durations.Recorder(ROOT))
 
 
 def pytest_collection_modifyitems(items):
-    """Long files come first, those of both folders mixed: else the last one would run when the other workers have ended.
+    """Trials that are not asked for are skipped, not deselected, so that the summary names them."""
+    trials = os.environ.get("TRIALS")
+    durations.longest_first(items, durations.recorded(ROOT), trials=trials is not None)
+    for item in items:
+        trial = item.get_closest_marker("trial")
+        if trial and (trials is None or (trial.kwargs.get("long") and trials != "all")):
+            item.add_marker(pytest.mark.skip(reason="a trial, which `make trials` runs"))
 
-    Long trials wait for `make trials`. They are skipped, not deselected, so that the summary names them.
-    """
-    items.sort(key=lambda item: (0, item.path.name, item.path) if item.path.parent.name in LONG else (1,))
-    if "TRIALS" not in os.environ:
-        for item in items:
-            if item.get_closest_marker("trial"):
-                item.add_marker(pytest.mark.skip(reason="a long trial, which `make trials` runs"))
+
+@pytest.fixture(scope="session", autouse=True)
+def _kernel_cache(tmp_path_factory, worker_id):
+    """The serving processes of a run compile each kernel once."""
+    base = tmp_path_factory.getbasetemp()
+    os.environ["DCNR_KERNEL_CACHE"] = str((base if worker_id == "master" else base.parent) / "kernels")
 
 
 @pytest.fixture(scope="session", autouse=True)
