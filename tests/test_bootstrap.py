@@ -1,36 +1,46 @@
-"""``tools/bootstrap`` says where DCNR runs before it installs anything."""
-
-from __future__ import annotations
+"""``tools/bootstrap`` and ``tools/install`` say where DCNR runs, choose a Python with wheels, and get torch with an old pip."""
 
 import os
+import re
 import shutil
 import subprocess
+import sys
+import sysconfig
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import distribution
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
 from tests.sources import ROOT
 
+PYTHONS = "python3", "python3.11", "python3.12", "python3.13", "python3.14"
 
-def bootstrap(folder: Path, system: str, machine: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """On such a machine, where every Python is too old: that is the next thing that is looked at."""
-    (folder / "tools").mkdir()
-    shutil.copy(ROOT / "tools/bootstrap", folder / "tools")
-    shutil.copy(ROOT / "tools/install", folder / "tools")
+
+def with_commands(folder, commands):
+    """A ``PATH`` that has these shell scripts first. Pythons that are not among them fail."""
+    (folder / "commands").mkdir()
+    for name, script in (dict.fromkeys(PYTHONS, "exit 1") | commands).items():
+        (folder / "commands" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (folder / "commands" / name).chmod(0o755)
+    return f"{folder}/commands:{os.environ['PATH']}"
+
+
+def bootstrap(folder, system, machine, release="glibc 2.31", **environment):
+    """On such a machine without a Python, which is the next thing that is looked at. ``release``: of its C library, or of macOS."""
+    shutil.copytree(ROOT / "tools", folder / "tools")
     shutil.copy(ROOT / "pyproject.toml", folder)
-    commands = folder / "commands"
-    commands.mkdir()
-    says = {"uname": f'[ "$1" = -s ] && echo {system} || echo {machine}'}
-    for name in ("uname", "python3", "python3.11", "python3.12", "python3.13"):
-        (commands / name).write_text(f"#!/bin/sh\n{says.get(name, 'exit 1')}\n")
-        (commands / name).chmod(0o755)
-    return subprocess.run(
-        [folder / "tools/bootstrap"],
-        env={"PATH": f"{commands}:{os.environ['PATH']}"} | environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    commands = {
+        "uname": f'[ "$1" = -s ] && echo {system} || echo {machine}',
+        "getconf": f"echo {release} | grep glibc",
+        "ldd": f"echo {release} >&2; exit 1",
+        "sw_vers": f"echo {release}",
+    }
+    environment["PATH"] = with_commands(folder, commands)
+    return subprocess.run([folder / "tools/bootstrap"], env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(("system", "machine"), [("Darwin", "x86_64"), ("MINGW64_NT-10.0", "x86_64")])
@@ -43,10 +53,110 @@ def test_a_system_without_torch_is_told_which_have_it(tmp_path: Path, system: st
     assert not (tmp_path / ".venv").exists()
 
 
+@pytest.mark.parametrize("torch", ["", "default"])
 @pytest.mark.parametrize(
-    ("system", "machine", "torch"),
-    [("Linux", "x86_64", ""), ("Linux", "aarch64", ""), ("Darwin", "arm64", ""), ("Darwin", "x86_64", "torch.whl")],
+    ("machine", "message"),
+    [
+        (("Linux", "x86_64", "glibc 2.28"), "this system has glibc 2.28"),
+        (("Linux", "aarch64", "glibc 2.9"), "needs glibc 2.31 or newer"),
+        (("Linux", "x86_64", "musl libc"), "this system has musl"),
+        (("Linux", "armv7l"), "64-bit"),
+        (("Darwin", "arm64", "13.7.1"), "this is macOS 13.7.1"),
+    ],
 )
-def test_others_go_on(tmp_path: Path, system: str, machine: str, torch: str) -> None:
-    ended = bootstrap(tmp_path, system, machine, DCNR_TORCH=torch)
-    assert "DCNR needs Python 3.11" in ended.stderr
+def test_a_system_that_is_too_old_for_the_wheels_is_named(tmp_path, machine, message, torch):
+    assert message in bootstrap(tmp_path, *machine, DCNR_TORCH=torch).stderr
+
+
+@pytest.mark.parametrize(
+    ("machine", "torch"),
+    [
+        (("Linux", "x86_64"), ""),
+        (("Linux", "aarch64", "glibc 3.0"), ""),
+        (("Linux", "x86_64", "a library that does not tell"), ""),
+        (("Darwin", "arm64", "14.0"), ""),
+        (("Darwin", "x86_64"), "torch.whl"),
+    ],
+)
+def test_others_go_on(tmp_path, machine, torch):
+    assert "DCNR needs Python 3.11" in bootstrap(tmp_path, *machine, DCNR_TORCH=torch).stderr
+
+
+def functions(commands, environment, installer=ROOT / "tools/install"):
+    """Runs commands with the functions of the installer."""
+    script = f'functions_only=1; . "$0"; {commands}'
+    return subprocess.run(["sh", "-c", script, installer], env=environment, capture_output=True, text=True, check=False)
+
+
+def python_with(change):
+    """A script that is this Python after the statement ``change``. It takes the arguments ``-I -c PROGRAM ...``."""
+    return f'program="$3"; shift 3; exec {sys.executable} -I -c "import sys, sysconfig; {change}$program" "$@"'
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ("sys.version_info = 3, 10, 12, 'final'", "too old"),
+        ("sys.version_info = 3, 15, 0, 'final'", "too new"),
+        ("sys.version_info = 3, 11, 0, 'candidate'", "prerelease"),
+        ("sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1", "free-threaded"),
+        ("sys.maxsize = 2**31 - 1", "32 bits"),
+        ("sys.modules['ensurepip'] = None", "without venv"),
+    ],
+)
+def test_a_python_without_wheels_is_passed_over_or_named(tmp_path, change, reason):
+    environment = {"PATH": with_commands(tmp_path, {"python3": python_with(change)})}
+    assert reason in functions("find_python", environment).stderr
+    (tmp_path / "commands/python3.14").write_text(f"#!/bin/sh\n{python_with('')}")
+    assert functions("find_python; echo $python", environment).stdout == "python3.14\n"
+
+
+def test_a_python_that_has_become_too_new_can_uninstall(tmp_path):
+    environment = {"PATH": with_commands(tmp_path, {"python3": python_with("sys.version_info = 3, 15, 0")})}
+    assert functions("action=uninstall; find_python", environment).returncode == 0
+
+
+def publish(index, name, version, needs=(), metadata_file=True):
+    """Adds an empty package to a folder that is served as an index. ``metadata_file``: as PyTorch's index has them (PEP 658)."""
+    folder, wheel = index / name.replace("_", "-"), f"{name}-{version}-py3-none-any.whl"
+    folder.mkdir(parents=True)
+    fields = "Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", *(f"Requires-Dist: {n}" for n in needs)
+    files = {"METADATA": "\n".join(fields), "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true", "RECORD": ""}
+    with ZipFile(folder / wheel, "w") as archive:
+        for file, text in files.items():
+            archive.writestr(f"{name}-{version}.dist-info/{file}", text)
+    (folder / f"{wheel}.metadata").write_text(files["METADATA"])
+    attribute = ' data-dist-info-metadata="true" data-core-metadata="true"' * metadata_file
+    (folder / "index.html").write_text(f'<!DOCTYPE html><a href="{wheel}"{attribute}>{wheel}</a>')
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems get the default build")
+def test_the_pip_of_the_distribution_gets_the_cpu_build_and_its_dependencies(tmp_path):
+    """That of Debian 12 refuses ``typing_extensions`` from an index with metadata files."""
+    if not (wheels := sorted(Path("/usr/share/python-wheels").glob("pip-*.whl"))):
+        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)("python3-pip-whl is not installed")
+    venv = tmp_path / "venv"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": venv}))
+    shutil.unpack_archive(wheels[0], packages, "zip")
+    publish(tmp_path / "cpu", "torch", "2.13.0+cpu", ["typing-extensions>=4.10"])
+    publish(tmp_path / "cpu", "typing_extensions", "4.15.0")
+    publish(tmp_path / "simple", "typing_extensions", "4.15.0", metadata_file=False)
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            url, installer = f"http://127.0.0.1:{server.server_port}", tmp_path / "install"
+            installer.write_text((ROOT / "tools/install").read_text().replace("https://download.pytorch.org/whl", url))
+            environment = {"PATH": os.environ["PATH"], "PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": f"{url}/simple"}
+            done = functions(f"venv={venv}; install_torch", environment | {"PIP_NO_CACHE_DIR": "1"}, installer)
+        finally:
+            server.shutdown()
+    assert done.returncode == 0, done.stderr
+    assert {"torch-2.13.0+cpu.dist-info", "typing_extensions-4.15.0.dist-info"} < {*os.listdir(packages)}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it compares versions of glibc")
+def test_the_demanded_glibc_suffices_for_the_wheels_that_have_no_alternative():
+    for name in ("torch", "llguidance", "llvmlite", "grpcio", "obstore"):
+        minors = re.findall(r"manylinux_2_(\d+)", distribution(name).read_text("WHEEL"))
+        assert min(map(int, minors), default=0) <= 31, name
