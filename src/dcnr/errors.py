@@ -34,6 +34,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+LOCAL_NETWORK_PRIVACY = (
+    "macOS 15 and later may deny a program the local network, especially a service: allow Python, or your terminal, under System "
+    "Settings > Privacy & Security > Local Network"
+)
+"""Advice for a Mac that cannot reach its LAN. The system only reports "No route to host"."""
 DISK_LIMIT = "its disk limit"
 """Words in every reason with which a PNode refuses work for lack of room in its home. No memory is missing then, and it is not at fault."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import plistlib
@@ -13,7 +14,9 @@ import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
+import grpc
 import psutil
 import pytest
 import yaml
@@ -25,6 +28,7 @@ from dcnr.cli.service.definition import THIS_VERSION, Service, installed
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import UsageError
 from dcnr.system.home_lock import named_user
+from dcnr.transport.grpc import credentials, status
 from tests.cli.test_invite import INVITE
 from tests.cli.test_usage import dcnr
 from tests.llama_cpp import program
@@ -133,6 +137,36 @@ def test_systemd_accepts_the_unit_and_reads_odd_paths_as_they_are(
     assert f"BindPaths: {service.home}:{service.home}:rbind" in parsed
     # The limit is in tenths.
     subprocess.run([*scope, "security", "--offline=true", "--threshold=25", unit], capture_output=True, check=True)
+
+
+def test_a_unit_shows_the_files_that_inherited_variables_name_and_no_others(tmp_path: Path) -> None:
+    files = (
+        *("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", "AWS_CA_BUNDLE"),
+        *("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+    )
+    variables = {name: f"/home/ada/{name}" for name in (*files, "AWS_SECRET_ACCESS_KEY", "UNRELATED_FILE")}
+    variables |= {"SSL_CERT_DIR": "/home/ada/a:/etc/ssl/certs:/home/ada/b", "HF_TOKEN_PATH": "token", "AWS_A_FILE": ""}
+    service = defined("join", env=variables)
+    assert (service.environment["HF_TOKEN_PATH"], service.environment["AWS_A_FILE"]) == (f"{tmp_path}/token", "")
+    shown = re.findall('^BindReadOnlyPaths=-"/home/ada/(.*)"$', unit_text(service, None), re.MULTILINE)
+    assert sorted(shown) == sorted((*files, "a", "b"))
+    assert f'"{tmp_path}/state"' not in unit_text(service, None), "a PNode must not read the keys of other homes"
+
+
+@pytest.mark.parametrize("platform", ["darwin", "linux"])
+def test_a_mac_that_cannot_reach_its_lan_is_told_of_local_network_privacy(platform, monkeypatch) -> None:
+    async def denied(*arguments):
+        raise OSError(errno.EHOSTUNREACH, "Connect call failed")
+
+    details = "failed to connect to all addresses; last error: UNKNOWN: ipv4:10.0.0.2:1: connect: No route to host (65)"
+    plain = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
+    with monkeypatch.context() as patch:
+        patch.setattr(credentials, "_certificate_at", denied)
+        patch.setattr(status, "sys", SimpleNamespace(platform=platform))
+        result = dcnr("nodes", "--network", f"dcnr://{INVITE.community}@127.0.0.1:1")
+        for message in (result.stderr, str(status.from_rpc_error(plain, "10.0.0.2:1"))):
+            assert "No route to host" in message
+            assert ("Privacy & Security > Local Network" in message) == (platform == "darwin")
 
 
 def test_a_unit_escapes_variables_and_refuses_line_breaks() -> None:

@@ -1,13 +1,16 @@
 """The emulated GPU in its own process: right sums are within the tolerance, and after any fault the CPU takes over."""
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
+import torch
 from typer.testing import CliRunner
 
 from dcnr.cli.doctor.doctor import check_gpu
+from dcnr.cli.doctor.nvidia import Card, build_advice
 from dcnr.cli.main import app
 from dcnr.compute.data_parallel.executor import ModelExecutor
 from dcnr.compute.data_parallel.parcels import packed
@@ -168,11 +171,53 @@ def test_the_status_is_kept_for_the_doctor(tmp_path):
     assert ("out of memory" in check.found, "--gpu-memory" in check.fix) == (True, True)
 
 
-def test_the_doctor_names_the_command_that_installs_a_cuda_build(tmp_path, monkeypatch):
+@pytest.fixture
+def nvidia_smi(tmp_path, monkeypatch):
+    """Sets the shell script that is ``nvidia-smi`` on an x86 machine with the CPU build of torch."""
     program = tmp_path / "nvidia-smi"
-    program.write_text("#!/bin/sh\necho GeForce\n")
-    program.chmod(0o755)
+    program.touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
     monkeypatch.setattr("dcnr.roles.gpu.may_have_gpu", lambda device: False)
+    return lambda script: program.write_text(f"#!/bin/sh\n{script}\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "advice"),
+    [
+        ("echo GeForce GTX 1080, 6.1, 580.95.05", "^install .* capability 6.1 .*pip install .*/cu126$"),
+        ("echo GeForce RTX 2060, 7.5, 580.95.05", "^install .*/cu130$"),
+        ("echo GeForce RTX 4090, 8.9, 550.54.14", "^install .*/cu126$"),
+        ("echo GeForce RTX 5090, 12.0, 570.86.16", "^update the driver from 570 to 580 .*/cu130$"),
+        ("echo GeForce GTX 780, 3.5, 470.256.02", "^no known build .* 3.5"),
+        ('[ "$1" = --query-gpu=name ] && echo GeForce GTX 1080', "newest driver"),
+    ],
+)
+def test_the_doctor_names_the_cuda_build_for_the_card_and_its_driver(tmp_path, nvidia_smi, script, advice):
+    nvidia_smi(script)
     (check,) = check_gpu(tmp_path)
-    assert ("GeForce" in check.found, "pip install" in check.fix) == (True, True)
+    assert "GeForce" in check.found
+    assert re.search(advice, check.fix)
+
+
+def test_a_card_that_the_installed_build_does_not_support_is_told_another(tmp_path, nvidia_smi):
+    nvidia_smi("echo RTX 3060, 8.6, 580.95.05; echo Tesla V100, 7.0, 580.95.05")
+    failure = "CUDA error: no kernel image is available for execution on the device"
+    GpuReport(device="cuda:1", name="Tesla V100", failure=failure).save(tmp_path)
+    (check,) = check_gpu(tmp_path)
+    assert check.fix.endswith("/cu126")
+
+
+@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+def test_the_advised_builds_have_kernels_for_the_card_according_to_torch(monkeypatch, machine):
+    monkeypatch.setattr("platform.machine", lambda: machine)
+    kernels = {f"cu{cuda.replace('.', '')}": by[machine] for cuda, by in torch.cuda.PYTORCH_RELEASES_CODE_CC.items()}
+    for capability in (35, 50, 52, 60, 61, 70, 75, 80, 86, 89, 90, 100, 103, 120, 121):
+        fitting = {
+            build
+            for build, codes in kernels.items()
+            if any(capability in torch.cuda.DEVICE_REQUIREMENT[code] for code in codes)
+        }
+        for driver in (535, 580):
+            advised = re.findall(r"/(cu\d+)$", build_advice(Card(name="", capability=capability, driver=driver)))
+            assert (bool(advised), {*advised} <= fitting) == (bool(fitting), True)

@@ -52,7 +52,8 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     def of(release: str) -> Iterator[None]:
         with monkeypatch.context() as released:
             released.setenv("PYTHONPATH", str(tmp_path / release / "src"))
-            released.setattr("dcnr.runtime.forks.can_fork", lambda: False)  # The first release cannot.
+            if release in ("d1bf0d3", "da49331"):  # Version 0.1 has no fork server.
+                released.setattr("dcnr.runtime.forks.can_fork", lambda: False)
             yield
 
     orchestrator = ("orchestrator", "--listen", "127.0.0.1:0", "--store", str(processes.store), "--insecure")

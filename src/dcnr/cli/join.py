@@ -39,7 +39,7 @@ from dcnr.cli.parsing import (
     read_invite,
 )
 from dcnr.cli.show.output import command, say
-from dcnr.errors import Unavailable, UsageError
+from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
 
 if TYPE_CHECKING:
@@ -322,7 +322,7 @@ def _on_lan() -> Invite:
     if not communities:
         raise Unavailable(
             "no community was found on the local network. Its orchestrator must listen on an address of this network, and needs the "
-            "extra `lan`"
+            "extra `lan`" + f". {LOCAL_NETWORK_PRIVACY}" * (sys.platform == "darwin")
         )
     if len(communities) > 1:
         lines = "\n".join(f"  dcnr join '{each.invite}'    # {each.name}" for each in communities)

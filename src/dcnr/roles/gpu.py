@@ -10,7 +10,6 @@ import json
 import logging
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -33,8 +32,6 @@ logger = logging.getLogger("dcnr.roles.pnode")
 
 STATUS = "gpu.json"
 """File in a PNode's home with the newest :class:`GpuReport`, for ``dcnr doctor``."""
-INSTALL_CUDA = "pip install --force-reinstall 'torch>=2.13' --index-url https://download.pytorch.org/whl/cu130"
-"""Command that replaces torch's CPU build with a CUDA build, of about 3 GB."""
 NO_DEVICE = "finds no such device"
 """End of the failure text if torch has no GPU."""
 _DEVICE = re.compile(r"auto|cpu|mps|cuda(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?")
@@ -60,21 +57,6 @@ def may_have_gpu(device: str) -> bool:
     import torch
 
     return bool(torch.backends.cuda.is_built() or torch.backends.mps.is_built())  # type: ignore[no-untyped-call]
-
-
-def nvidia_card() -> str:
-    """Returns the name of an NVIDIA GPU that the system's driver knows, whatever torch's build; '' = there is none."""
-    if (program := shutil.which("nvidia-smi")) is None:
-        return ""
-    try:
-        command = [program, "--query-gpu=name", "--format=csv,noheader"]
-        return (
-            subprocess.run(command, capture_output=True, text=True, timeout=10, check=True)
-            .stdout.partition("\n")[0]
-            .strip()
-        )
-    except (OSError, subprocess.SubprocessError):
-        return ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

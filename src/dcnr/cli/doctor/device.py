@@ -8,6 +8,7 @@ from importlib.metadata import version
 from typing import Any
 
 from dcnr.cli.doctor.numeric import cpu
+from dcnr.cli.doctor.nvidia import build_advice, find_card
 from dcnr.errors import UsageError
 from dcnr.roles import gpu
 
@@ -21,7 +22,7 @@ def device_report(device: str) -> dict[str, Any]:
         "passed": not result.failure,
         **asdict(result),
         "advice": advice(result),
-        "nvidia_driver_finds": gpu.nvidia_card(),
+        "nvidia_driver_finds": card.name if (card := find_card(result.name)) else "",
         "versions": {name: version(name) for name in ("dcnr", "torch", "numpy")}
         | {"python": platform.python_version()},
         "system": f"{platform.system()} {platform.release()}",
@@ -33,7 +34,11 @@ def advice(report: gpu.GpuReport) -> str:
     """Returns what a volunteer can do about a GPU's failure; '' = there is none."""
     if (failure := report.failure).endswith(gpu.NO_DEVICE):
         check = "" if report.device == "auto" else "check --device; "
-        return f"{check}an NVIDIA GPU needs its driver, and a CUDA build of torch (3 GB): {gpu.INSTALL_CUDA}"
+        return check + build_advice(find_card())
+    if (
+        "no kernel image" in failure or "ARCH_MISMATCH" in failure
+    ):  # Errors of CUDA and cuBLAS in a build for other GPUs.
+        return build_advice(find_card(report.name))
     if "out of memory" in failure:
         return "raise --gpu-memory, or end other programs that use the GPU. It is tried again in the next session"
     if "per microbatch" in failure or "only in float32" in failure:

@@ -188,6 +188,7 @@ def _homes(given: Path | None) -> list[Path]:
 def check_gpu(home: Path | None = None) -> Iterator[Check]:
     """Reports the newest state of each PNode's GPU, and an NVIDIA GPU that torch's build cannot use."""
     from dcnr.cli.doctor.device import advice
+    from dcnr.cli.doctor.nvidia import build_advice, find_card
     from dcnr.roles import gpu
 
     reports = list(filter(None, map(gpu.GpuReport.load, _homes(home))))
@@ -195,12 +196,12 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
         passed = f"has passed its self-test, with {size(report.memory_bytes)}"
         state = f"is not used, and the CPU computes: {report.failure}" if report.failure else passed
         yield Check(name="gpu", found=printable(f"{report.name or report.device} {state}"), fix=advice(report))
-    if not reports and (card := gpu.nvidia_card()):
+    if not reports and (card := find_card()):
         if check_torch().fatal or not gpu.may_have_gpu("auto"):
-            fix = f"to use it in sessions with --exact mixed, install a CUDA build of torch (3 GB): {gpu.INSTALL_CUDA}"
-            yield Check(name="gpu", found=f"{card}, but torch is built without CUDA", fix=fix)
+            found = f"{card.name}, which sessions with --exact mixed could use, but torch is built without CUDA"
+            yield Check(name="gpu", found=found, fix=build_advice(card))
         else:
-            yield Check(name="gpu", found=f"{card}: `dcnr doctor --device` tests it")
+            yield Check(name="gpu", found=f"{card.name}: `dcnr doctor --device` tests it")
 
 
 def check_reachability(given: Path | None = None) -> Iterator[Check]:

@@ -26,10 +26,13 @@ _FILE = "service.json"
 _STORES = ("store", "mirror")
 """Options whose value is a URL or a folder to which the process writes."""
 _VARIABLES = (
-    *("AWS_", "CUDA_", "DCNR_KERNELS", "DCNR_OFFER_PORTABLE", "HF_", "SSL_CERT_", "GRPC_", "XDG_STATE_HOME"),
+    *("AWS_", "CUDA_", "DCNR_KERNELS", "DCNR_OFFER_PORTABLE", "HF_", "GRPC_", "XDG_STATE_HOME"),
+    *("SSL_CERT_", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"),
     *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "NO_GRPC_PROXY"),
 )
 """Prefixes, in any case, of the environment variables that a service inherits from the shell that installs it."""
+_PATH_VARIABLES = ("_FILE", "_DIR", "_PATH", "_BUNDLE")
+"""Suffixes of those variables that name files or folders. ``SSL_CERT_DIR`` may name several."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,11 +71,33 @@ class Service:
     def is_pnode(self) -> bool:
         return self.command in ("join", "pnode")
 
+    @property
+    def inherited_paths(self) -> list[str]:
+        """The files and folders that its variables name."""
+        paths = (path for name, value in self.environment.items() for path in _paths(name, value))
+        return list(filter(os.path.isabs, paths))
+
     def save(self) -> None:
         self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with replacing(self.file, durable=True) as file:
             os.fchmod(file.fileno(), 0o600)
             file.write(json.dumps(asdict(self), indent=1).encode())
+
+
+def _paths(variable: str, value: str) -> list[str]:
+    """Returns the paths in the value of a variable."""
+    if not value or not variable.endswith(_PATH_VARIABLES):
+        return []
+    return list(filter(None, value.split(os.pathsep))) if variable == "SSL_CERT_DIR" else [value]
+
+
+def _inherited() -> dict[str, str]:
+    """Returns the variables that a service inherits from this process, with absolute paths."""
+    return {
+        name: os.pathsep.join(os.path.abspath(os.path.expanduser(path)) for path in _paths(name, value)) or value
+        for name, value in os.environ.items()
+        if name.upper().startswith(_VARIABLES)
+    }
 
 
 def load(file: Path) -> Service:
@@ -132,7 +157,7 @@ def define(context: Any, manager: str, without: str = "") -> Service:
         command=name,
         home=str(Path(context.params["home"] or state_folder() / HOMES[name]).resolve()),
         arguments=tuple(arguments),
-        environment={name: value for name, value in os.environ.items() if name.upper().startswith(_VARIABLES)},
+        environment=_inherited(),
         readable=tuple(readable),
         writable=tuple(writable),
         manager=manager,

@@ -101,6 +101,7 @@ def _hidden_inputs(service: Service, writable: tuple[str, ...]) -> list[Path]:
         Path(dcnr.__file__).parent.parent,
         service.file,
         *service.readable,
+        *service.inherited_paths,
     )
     paths = {form for path in named for form in (Path(path), Path(path).resolve())}
     return sorted(

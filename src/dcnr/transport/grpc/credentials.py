@@ -29,6 +29,7 @@ from dcnr.runtime.keys import Certificate, fingerprint
 from dcnr.transport.grpc import proxy, status, transport
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
+from dcnr.transport.grpc.status import with_privacy_advice
 
 METADATA = "dcnr-proof-bin"
 INTRODUCE = "/dcnr.v1.Membership/Introduce"
@@ -139,7 +140,7 @@ class Security:
                 "--insecure, use its address as HOST:PORT"
             ) from error
         except (OSError, TimeoutError, EOFError) as error:
-            raise Unreachable(f"{address} does not answer ({_reason(error)})") from error
+            raise Unreachable(f"{address} does not answer ({with_privacy_advice(_reason(error))})") from error
         sha256, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
         channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
         try:

@@ -23,6 +23,7 @@ from dcnr.runtime.worker import outcome
 from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.dial_back import own_address
 from dcnr.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome
+from dcnr.transport.grpc.status import with_privacy_advice
 
 _LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
 _PIECES: dict[str, Any] = {"request_deserializer": GroupPiece.FromString, "response_serializer": transport.serialize}
@@ -226,7 +227,7 @@ def lend(
             raise GroupRefused(f"the leader at {leader} refuses this machine: {reason}", portable) from error
         if "CERTIFICATE_VERIFY_FAILED" in reason:
             raise Refused(f"the program at {leader} does not have this secret: use what the leader prints") from error
-        raise Unreachable(reason) from error
+        raise Unreachable(with_privacy_advice(reason)) from error
     finally:
         server.stop(None)
     raise Unreachable("it has ended")

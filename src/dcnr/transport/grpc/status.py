@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, NoReturn, cast
 
@@ -85,6 +86,12 @@ def _last_reason(details: str) -> str:
     return details.rpartition(": ")[2] if details.startswith("failed to connect to all addresses") else details
 
 
+def with_privacy_advice(reason: str) -> str:
+    """Add the likely cause to the reason for a failed connection, if macOS may have denied it."""
+    denied = sys.platform == "darwin" and "No route to host" in reason
+    return f"{reason}. {errors.LOCAL_NETWORK_PRIVACY}" if denied else reason
+
+
 def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
     """The error for a failed call to ``address``: the one that the peer sent, or :class:`Unreachable`."""
     # Do not use dict(metadata): grpcio 1.76 returns pairs instead of keys.
@@ -96,7 +103,7 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
         return make_error(str(kind), text)
     match error.code():
         case grpc.StatusCode.UNAVAILABLE | grpc.StatusCode.DEADLINE_EXCEEDED | grpc.StatusCode.CANCELLED:
-            reason = _last_reason(error.details() or "")
+            reason = with_privacy_advice(_last_reason(error.details() or ""))
             # A server that expects TLS closes a connection without it.
             closed = reason.endswith(("Socket closed", "Connection reset by peer"))
             community = (
