@@ -1,11 +1,16 @@
 """`dcnr limits` beside `dcnr join`, without a running PNode."""
 
 import json
+import os
+import re
+import time
 
 import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
+from dcnr.system.home_lock import lock_home
+from dcnr.system.totals import STATUS, Totals
 from tests.cli.test_join import home
 
 __all__ = ["home"]
@@ -73,3 +78,44 @@ def test_a_wrong_limit_changes_nothing(home):
     (home / "join.json").write_text("[")
     assert "is damaged: --defaults forgets them" in run("limits", code=2)
     assert "no PNode runs" in run("limits", "--defaults") + run("limits")
+
+
+@pytest.fixture
+def running(home):
+    """The home is in use, as by a PNode."""
+    with os.fdopen(lock_home(home / "lock")):
+        yield
+
+
+@pytest.mark.usefixtures("running")
+@pytest.mark.parametrize(
+    ("options", "totals", "answer"),
+    [
+        (("--hours", "mon 8-18", "--no-mains-only"), {}, "PNode goes on"),
+        (("--hours", "22-7"), {}, "still resting until Monday 22:00"),
+        (("--mains-only",), {}, "still resting: this machine runs on battery"),
+        (("--traffic", "1G"), {"month": "2027-03", "month_bytes": 1 << 30}, "still resting until next month"),
+        (("--traffic", "1G", "--no-mains-only"), {"month": "2027-02", "month_bytes": 1 << 30}, "PNode goes on"),
+        (("--idle-only", "--no-mains-only"), {"busy": True}, "still resting: other programs"),
+    ],
+)
+def test_the_end_of_a_pause_names_what_keeps_the_pnode_resting(home, monkeypatch, options, totals, answer):
+    monkeypatch.setattr("dcnr.system.sensors.unix_s", lambda: time.mktime((2027, 3, 1, 12, 0, 0, 0, 0, -1)))
+    monkeypatch.setattr("dcnr.system.sensors.on_battery", lambda: True)
+    run("limits", *options)
+    Totals(**totals).save(home)
+    run("pause")
+    assert answer in run("pause", "--undo")
+
+
+def test_a_pnode_that_does_not_run_neither_hands_over_nor_goes_on():
+    assert "is paused, and does not run" in run("pause")
+    assert "but does not run" in run("pause", "--undo")
+
+
+@pytest.mark.usefixtures("running")
+def test_the_status_of_an_earlier_start_is_not_shown(home):
+    Totals(doing="computing gradients").save(home)
+    assert "computing gradients" in run("limits")
+    os.utime(home / STATUS, (0, 0))
+    assert re.search("status +starting", run("limits"))

@@ -78,6 +78,7 @@ def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_a
         clock(23)
         day.rests("resting until Tuesday 08:00")
         night.computes()
+        until(lambda: "throttled to 70 %" in night.limits()["doing"])
         power("Discharging")
         night.rests("battery")
         given = night.limits()
@@ -97,6 +98,7 @@ def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_a
         assert day.limits()["month_bytes"] < day.limits()["sent_bytes"] + day.limits()["received_bytes"]
         day.limits("--memory", "1M")
         until(lambda: not club.node("day").vnodes and not psutil.Process(day.process.pid).children())
+        until(lambda: "It offers 1.0 MiB of memory" in day.limits()["doing"])
         day.limits("--memory", "off")
         day.computes()
         kept = day.home / "retained" / run.id / "tensors"

@@ -25,6 +25,7 @@ RECIPE = Recipe(steps=10_000, batch_size=2, microbatches=1, gradient_bits=8)
         ({}, True, "the disk of its home folder is full"),
         ({"features": ()}, False, "its version is too old for this session: upgrade DCNR"),
         ({"numeric_class": "d" * 64}, False, "it has another numeric class"),
+        ({"memory_bytes": 1}, False, "it has less memory than the"),
     ],
 )
 def test_a_pnode_that_is_not_used_is_told_why(changes: dict, full: bool, reason: str) -> None:

@@ -29,6 +29,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.placement.planner import Planner
@@ -794,3 +795,12 @@ def test_a_model_that_fits_on_no_pnode_is_split() -> None:
     bench.lose(second)
     assert order.serving not in bench.asked[first]
     assert bench.serving() == ["a", "c"], "another one takes over"
+
+
+def test_a_pnode_with_too_little_memory_for_a_served_model_is_told_so() -> None:
+    bench = Bench()
+    peers = bench.join("small", memory_bytes=1), bench.join("large")
+    bench.follow()
+    small, large = (why_idle(peer, bench.effects.nodes[peer], (), bench.models.sizes()) for peer in peers)
+    assert small.startswith("not used to serve 'words': it has less memory than the")
+    assert large == ""

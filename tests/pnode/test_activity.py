@@ -109,3 +109,12 @@ async def test_members_hear_why_they_are_idle_while_their_leader_hosts_a_pipelin
     narrator = Listener(replace(STATUS, group_idle="not used by 'run': the leader is untrusted"))
     await narrator.hear(replace(ACTIVE, members={"a:1": False, "b:1": True}))
     assert narrator.notes == {"a:1": "the group is not used by 'run': the leader is untrusted", "b:1": ""}
+
+
+def test_throttling_and_too_little_memory_are_named() -> None:
+    assert sentence(replace(ACTIVE, throttling="throttled"), None, "").endswith("(for requests); throttled")
+    small = replace(IDLE, memory_bytes=1 << 20, throttling="throttled")
+    waits = replace(STATUS, idle="not used by 'run': the session waits, because the PNode has 1.0 MiB free")
+    assert sentence(small, waits, "").endswith("It offers 1.0 MiB of memory, which `dcnr limits --memory` changes")
+    full = replace(STATUS, idle="not used by 'run': the disk of its home folder is too full: 1.0 MiB are free")
+    assert "--memory" not in sentence(small, full, "")

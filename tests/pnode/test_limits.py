@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.errors import UsageError
-from dcnr.pnode.limits import BUSY_S, CALM_S, SHARE_LEAST, Conditions, RestPolicy, VolunteerLimits
+from dcnr.pnode.limits import BUSY_S, CALM_S, SHARE_LEAST, THROTTLED_S, Conditions, RestPolicy, VolunteerLimits
 from dcnr.system.settings import parse_limits
 
 NOON = Conditions(unix_s=1e6, week_minute=12 * 60)
@@ -117,3 +117,21 @@ def test_a_pnode_is_often_away_by_its_limits_or_after_two_rests_in_a_day():
     restarted = RestPolicy(yields=False, rests=policy.rests)
     assert restarted.often_away(none, 3600.0 * 25)
     assert not restarted.often_away(none, 3600.0 * 26)
+
+
+def test_a_pause_also_names_the_limit_that_would_keep_the_pnode_resting():
+    assert reason({}, paused=True) == "paused until `dcnr pause --undo`"
+    assert ", and also resting until Monday 18:00" in reason({"hours": "18-8"}, paused=True)
+
+
+def test_throttling_is_named_with_its_cause_and_does_not_flap():
+    policy, limits = RestPolicy(yields=True), VolunteerLimits(cpu=0.7)
+
+    def told(load, seconds, limits=limits):
+        share = policy.cpu_budget(limits, load, threads=3, cores=4) / 3
+        return [policy.throttling(limits, share, 1.0) for _ in range(int(seconds))]
+
+    assert set(told(0.0, 60, VolunteerLimits())) == {""}
+    assert {*told(0.0, 60), *told(0.6, 1), *told(0.0, 60)} == {"throttled to 70 % by `dcnr limits --cpu`"}
+    assert "other programs" in told(0.6, THROTTLED_S)[-1]
+    assert ["other programs" in text for text in told(0.0, CALM_S)[-2:]] == [True, False]

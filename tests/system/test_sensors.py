@@ -1,8 +1,12 @@
 """The power source as Linux reports it, the sleep inhibitor, and the totals of a PNode."""
 
 import os
+import resource
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from dcnr.system import sensors
@@ -67,3 +71,24 @@ def test_totals_outlast_restarts_and_the_traffic_of_a_month_starts_from_zero(tmp
     for damaged in ("", "[1]", '{"sent_bytes": "many", "rests": [null]}'):
         (tmp_path / STATUS).write_text(damaged)
         assert Totals.load(tmp_path) == Totals()
+
+
+@linux
+def test_a_thread_with_a_low_priority_does_not_hide_the_load_of_other_programs(monkeypatch):
+    """Linux counts its time as ``nice``, not as ``user``. The machine's times are made up, because other tests run on it."""
+    monkeypatch.setattr(os, "nice", lambda increment: 0)
+    times = SimpleNamespace(user=0.0, system=0.0, nice=0.0, idle=0.0)
+    monkeypatch.setattr(psutil, "cpu_times", lambda: times)
+    load = sensors.ProcessorLoad()
+
+    def compute():
+        os.setpriority(os.PRIO_PROCESS, 0, 19)
+        load.measure(0.0, 0.0, [os.getpid()])
+        began = resource.getrusage(resource.RUSAGE_THREAD).ru_utime
+        while (own_s := resource.getrusage(resource.RUSAGE_THREAD).ru_utime - began) < 0.05:
+            sum(range(10_000))
+        times.user = times.nice = own_s  # Another program has used as much.
+        return load.measure(own_s, 0.0, [os.getpid()])
+
+    with ThreadPoolExecutor(1) as thread:
+        assert thread.submit(compute).result() > 0.25  # It is 0.5, in ticks of 10 ms.

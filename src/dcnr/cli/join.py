@@ -349,18 +349,35 @@ def pause(
     home: PNodeHomeOption = None,
 ) -> None:
     """Pause this machine's PNode. It hands over what it computes and takes nothing new, also after a restart."""
-    from dcnr.roles.pnode_options import PAUSED
+    from dcnr.pnode.limits import rest_reason
+    from dcnr.roles.limiter import conditions_of
+    from dcnr.system import sensors, settings
+    from dcnr.system.home_lock import user_of
+    from dcnr.system.totals import Totals
 
     folder = _home(home)
     _joined(folder)
     if undo:
-        (folder / PAUSED).unlink(missing_ok=True)
-        say("this machine's PNode goes on")
+        (folder / settings.PAUSED).unlink(missing_ok=True)
     else:
-        (folder / PAUSED).touch()
-        say(
-            "this machine's PNode hands over its work, which may take 20 s, and rests. `dcnr pause --undo` lets it go on"
+        (folder / settings.PAUSED).touch()
+    if not user_of(folder):
+        outlook = (
+            "`dcnr join` or `dcnr service restart` starts it" if undo else "It starts paused, until `dcnr pause --undo`"
         )
+        say(f"this machine's PNode is {'not paused any more, but' if undo else 'paused, and'} does not run. {outlook}")
+    elif "group" in (current := settings.load(folder)):
+        say("this is a group machine, which has no PNode: only a pause at its leader stops it")
+    elif undo:
+        limits = settings.parse_limits(current)
+        reason = rest_reason(limits, conditions_of(folder, limits, Totals.load(folder), sensors.unix_s()))
+        say(
+            f"the pause has ended, but this machine's PNode is still {reason}"
+            if reason
+            else "this machine's PNode goes on"
+        )
+    else:
+        say("this machine's PNode hands over its work, which may take 20 s, and rests until `dcnr pause --undo`")
 
 
 @command

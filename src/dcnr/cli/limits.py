@@ -108,10 +108,14 @@ def _describe(limits: VolunteerLimits) -> dict[str, str]:
 def _given(totals: Totals, folder: Path, *, running: bool) -> dict[str, str]:
     """Describes the PNode's status and totals."""
     from dcnr.system.sensors import month
+    from dcnr.system.totals import STATUS
 
     fields = {"status": f"no PNode runs with home {folder}"}
     if running:
-        fields = {"status": totals.doing or "starting", "since": moment(totals.doing_unix_s or time.time())}
+        started_unix_s = (folder / "lock").stat().st_mtime
+        fields = {"status": "starting", "since": moment(started_unix_s)}
+        if totals.doing and (folder / STATUS).stat().st_mtime >= started_unix_s:  # Otherwise an earlier start wrote it.
+            fields = {"status": totals.doing, "since": moment(totals.doing_unix_s)}
         fields |= {"warning": totals.warning} if totals.warning else {}
     if totals.first_unix_s:
         this_month = totals.month_bytes if totals.month == month(time.time()) else 0

@@ -51,8 +51,8 @@ def nodes(
     """List the PNodes with their states, or drain or block one. --verbose adds their addresses and resources.
 
     States: green (responds), yellow (silent for a moment), gone (lost or ended), leaving (hands over its VNodes), paused (by its
-    volunteer), quarantined (gets no work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke
-    --members`). In a community, also shows whether they are trusted (`dcnr trust`).
+    volunteer or their limits), quarantined (gets no work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr
+    invite revoke --members`). In a community, also shows whether they are trusted (`dcnr trust`).
     """
     if context.invoked_subcommand is not None:
         return

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
+from dcnr.model.memory import mb
 from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.session.eligibility import missing_software
@@ -13,9 +14,12 @@ from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import ENDED, Phase
 
 
-def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool = False) -> str:
+def why_idle(
+    peer: PeerId, node: Node, owners: Iterable[Owner], served: Iterable[tuple[str, int]], *, group: bool = False
+) -> str:
     """Why each unfinished session does not use the PNode, phrased to follow "the PNode is"; '' = no reason is known. ``group``: about its
-    group machines. The text is stable from step to step, because the volunteer gets a line for each change."""
+    group machines. The text is stable from step to step, because the volunteer gets a line for each change. ``served``: the name and
+    memory of each model that is served."""
     if node.hung and not node.paused:
         return "not used, because one of its computations hangs. It restarts itself if that does not end"
     reasons = []
@@ -25,6 +29,11 @@ def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool =
         ):
             name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name
             reasons.append(f"not used by {name!r}: {reason}")
+    reasons += [
+        f"not used to serve {name!r}: it has less memory than the {mb(size_bytes)} that the model needs"
+        for name, size_bytes in served
+        if node.capabilities.memory_bytes < size_bytes and not (group or node.servings)
+    ]
     return "; ".join(fewer(list(dict.fromkeys(reasons))))
 
 

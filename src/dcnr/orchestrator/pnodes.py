@@ -387,7 +387,11 @@ class PNodes:
     def idle(self, peer: PeerId, *, group: bool = False) -> str:
         """Why sessions do not use a PNode (:func:`~dcnr.orchestrator.idleness.why_idle`); '' if the PNode is unknown."""
         node = self._effects.nodes.get(peer)
-        return "" if node is None else why_idle(peer, node, self._sessions.owners.values(), group=group)
+        return (
+            ""
+            if node is None
+            else why_idle(peer, node, self._sessions.owners.values(), self._models.sizes(), group=group)
+        )
 
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
         hosted = [

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.errors import DISK_LIMIT
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
+from dcnr.model.memory import mb
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
 ADVICE = (
@@ -40,6 +41,10 @@ class Activity:
     """Why the PNode is paused, as its status sentence."""
     exceeded: str = ""
     """The limit that the PNode's accepted work exceeds: ``memory``, ``disk``, or ''."""
+    throttling: str = ""
+    """Why the PNode computes more slowly than it could; '' = it does not."""
+    memory_bytes: int = 0
+    """The memory that the PNode offers."""
     home_problem: str = ""
     """Why the PNode's home folder cannot be written; '' = it can."""
     gpu: bool = False
@@ -128,6 +133,7 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
         return (
             "; ".join(work)
             + ", with its GPU" * activity.gpu
+            + (activity.throttling and f"; {activity.throttling}")
             + (f", but {_home(activity)}" if activity.home_problem else "")
         )
     if activity.paused:
@@ -141,7 +147,10 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
     if status is None:
         return f"waiting: the orchestrator does not answer ({reason})"
     if status.idle:
-        return f"waiting: this machine is {status.idle}"
+        # The reason is a text of the orchestrator, which may be older.
+        lacks_memory = "disk" not in status.idle and any(word in status.idle for word in (" memory", " free"))
+        offer = f". It offers {mb(activity.memory_bytes)} of memory, which `dcnr limits --memory` changes"
+        return f"waiting: this machine is {status.idle}{offer * lacks_memory}"
     if not status.sessions_running:
         return "waiting: the community trains nothing at the moment"
     # Older orchestrators give no reason.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 DAYS = "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"
 DAY_MINUTES, WEEK_MINUTES = 24 * 60, 7 * 24 * 60
@@ -18,6 +18,8 @@ HEADROOM = 1.25
 """Multiple of the processor time of other programs that a yielding PNode leaves to them, so that their share can grow."""
 BUSY_S, CALM_S = 10.0, 30.0
 """Time for which other programs must use the processor until the PNode rests, and leave it until it resumes. Resuming costs a download."""
+THROTTLED_S = 3.0
+"""Time for which other programs must throttle a PNode until its status says so. It stops saying so ``CALM_S`` after them."""
 SHARE_LEAST = 0.01
 """Share of its threads' processor time that a yielding PNode keeps until it rests, so that its workers do not count as hanging."""
 AWAY_RESTS, AWAY_WINDOW_S = 2, 86400.0
@@ -68,10 +70,28 @@ class Conditions:
     """Share of the whole processor that other programs use, from 0 to 1."""
     month_bytes: int = 0
     """The PNode's traffic in this calendar month."""
+    busy: bool = False
+    """Whether that load has lasted for long enough to make the PNode rest. :class:`RestPolicy` decides it."""
     paused: bool = False
     """Whether the volunteer has paused the PNode by hand."""
     exceeded: str = ""
     """The limit that the PNode's accepted work exceeds: ``memory``, ``disk``, or ''."""
+
+
+@dataclass(slots=True)
+class _Debounced:
+    """A condition that turns on when it has been observed for ``on_s``, and off when it has been absent for ``off_s``."""
+
+    on_s: float
+    off_s: float
+    holds: bool = False
+    contradicted_s: float = 0.0
+    """Time for which observations have contradicted ``holds``, less the time for which they have agreed since."""
+
+    def observe(self, observed: bool, elapsed_s: float, *, at_once: bool = False) -> None:
+        self.contradicted_s = max(self.contradicted_s + (elapsed_s if observed != self.holds else -elapsed_s), 0.0)
+        if at_once or self.contradicted_s >= (self.off_s if self.holds else self.on_s):
+            self.holds, self.contradicted_s = observed, 0.0
 
 
 class RestPolicy:
@@ -83,35 +103,22 @@ class RestPolicy:
         self.rests = list(rests)
         self.reason = ""
         """The status sentence of the resting PNode; '' = it may compute."""
-        self._busy = False
-        self._contradicted_s = 0.0
-        """Time for which the measured load has contradicted ``_busy``, less the time for which it has agreed since."""
+        self._busy, self._yielding = _Debounced(BUSY_S, CALM_S), _Debounced(THROTTLED_S, CALM_S)
         self._first = True
+
+    @property
+    def busy(self) -> bool:
+        """Whether other programs make the PNode rest."""
+        return self._busy.holds
 
     def update(self, limits: VolunteerLimits, conditions: Conditions, elapsed_s: float) -> None:
         """Decides anew, ``elapsed_s`` after the previous call."""
         most = IDLE_LOAD if limits.idle_only else 1 / HEADROOM if self._yields else math.inf
-        contradicts = (conditions.load > most) != self._busy
-        self._contradicted_s = max(self._contradicted_s + (elapsed_s if contradicts else -elapsed_s), 0.0)
-        if self._contradicted_s >= (CALM_S if self._busy else BUSY_S) or most == math.inf:
-            self._busy, self._contradicted_s = conditions.load > most, 0.0
-        before, self.reason = self.reason, self._reason(limits, conditions)
+        self._busy.observe(conditions.load > most, elapsed_s, at_once=most == math.inf)
+        before, self.reason = self.reason, rest_reason(limits, replace(conditions, busy=self.busy))
         if self.reason and not (before or self._first or conditions.exceeded):
             self.rests = [*self.rests, conditions.unix_s][-AWAY_RESTS:]
         self._first = False
-
-    def _reason(self, limits: VolunteerLimits, conditions: Conditions) -> str:
-        if conditions.paused:
-            return "paused: `dcnr pause --undo` goes on"
-        if over_traffic(limits, conditions):
-            return "resting until next month: its traffic limit is reached. `dcnr limits --traffic` changes it"
-        if limits.hours is not None and conditions.week_minute not in limits.hours.minutes:
-            return f"resting until {limits.hours.next_start(conditions.week_minute)}: its hours are {limits.hours.text}"
-        if limits.mains_only and conditions.on_battery:
-            return "resting: this machine runs on battery. `dcnr limits --no-mains-only` lets it compute anyway"
-        if self._busy:
-            return f"resting: other programs need the processor. It resumes {CALM_S:.0f} s after them"
-        return conditions.exceeded and f"resting: its work exceeds its {conditions.exceeded} limit"
 
     def measures_load(self, limits: VolunteerLimits) -> bool:
         return self._yields or limits.idle_only
@@ -131,6 +138,33 @@ class RestPolicy:
         if self.measures_load(limits):
             budget = min(budget, max(cores * (1 - HEADROOM * load), threads * SHARE_LEAST))
         return budget if budget < threads else math.inf
+
+    def throttling(self, limits: VolunteerLimits, share: float, elapsed_s: float) -> str:
+        """Says why the PNode may only use ``share`` of its threads' time, for its status; '' = it is not throttled. Call it after each
+        :meth:`cpu_budget`. The text has no measured number, because the volunteer gets a line for each change."""
+        allowed = limits.cpu or 1.0
+        yields = share < allowed and not math.isclose(share, allowed)
+        self._yielding.observe(yields, elapsed_s, at_once=not self.measures_load(limits))
+        if self._yielding.holds:
+            return "throttled, because other programs need the processor"
+        return f"throttled to {100 * allowed:g} % by `dcnr limits --cpu`" if allowed < 1 else ""
+
+
+def rest_reason(limits: VolunteerLimits, conditions: Conditions) -> str:
+    """The status sentence of a PNode that must rest; '' = it may compute."""
+    if conditions.paused:
+        also = rest_reason(limits, replace(conditions, paused=False))
+        return "paused until `dcnr pause --undo`" + (also and f", and also {also}")
+    if over_traffic(limits, conditions):
+        return "resting until next month: its traffic limit is reached. `dcnr limits --traffic` changes it"
+    if limits.hours is not None and conditions.week_minute not in limits.hours.minutes:
+        return f"resting until {limits.hours.next_start(conditions.week_minute)}: its hours are {limits.hours.text}"
+    if limits.mains_only and conditions.on_battery:
+        return "resting: this machine runs on battery. `dcnr limits --no-mains-only` lets it compute anyway"
+    if conditions.busy:
+        return f"resting: other programs need the processor. It resumes {CALM_S:.0f} s after them"
+    limit = conditions.exceeded
+    return limit and f"resting: its work exceeds its {limit} limit. `dcnr limits --{limit}` raises it"
 
 
 def over_traffic(limits: VolunteerLimits, conditions: Conditions) -> bool:

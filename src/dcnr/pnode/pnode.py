@@ -308,6 +308,7 @@ class PNodeMachine:
             paused=self._handover.paused,
             rest=self._handover.rest,
             exceeded="memory" if self._shrunk else "disk" if self._hosts and self._home.overflows else "",
+            memory_bytes=self._hosts.memory_bytes,
             drained=self._handover.drained,
             departing=bool(self._handover.reason),
             hosted=hosted,

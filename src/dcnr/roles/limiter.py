@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dcnr.config import LIMITS
@@ -60,6 +61,18 @@ class LimitedPNode(Protocol):
     def abort_workers(self) -> None: ...
 
 
+def conditions_of(home: Path, limits: VolunteerLimits, totals: Totals, unix_s: float) -> Conditions:
+    """Measures what any process can know of the PNode with this home. It blocks."""
+    return Conditions(
+        unix_s=unix_s,
+        week_minute=sensors.week_minute(unix_s),
+        on_battery=limits.mains_only and sensors.on_battery(),
+        busy=totals.busy,
+        month_bytes=totals.month_bytes if totals.month == sensors.month(unix_s) else 0,
+        paused=os.path.exists(home / settings.PAUSED),
+    )
+
+
 class Limiter:
     """Reads the limits in a PNode's home and the state of the machine every second, and acts on them. Raises :class:`UsageError`."""
 
@@ -70,6 +83,7 @@ class Limiter:
         self.limits = settings.parse_limits(self.settings)
         self.totals = Totals.load(self._home)
         self.totals.first_unix_s = self.totals.first_unix_s or sensors.unix_s()
+        self.totals.doing = ""  # The status of the previous start has ended.
         self._policy = RestPolicy(yields=options.yields, rests=self.totals.rests)
         self._load, self._inhibitor = sensors.ProcessorLoad(), SleepInhibitor()
         self._offered: tuple[VolunteerLimits, bool, bool] | None = None
@@ -79,6 +93,8 @@ class Limiter:
         self._saved_at = self._worked_at = -math.inf
         self._abort: asyncio.TimerHandle | None = None
         self._settings_problem = ""
+        self.throttling = ""
+        """Why the PNode computes more slowly than it could, for its status."""
 
     async def run(self) -> None:
         """Applies the limits until the task is canceled."""
@@ -103,7 +119,7 @@ class Limiter:
             self._worked_at = now
         processor_time = self._count(unix_s, elapsed_s, working=working)
         awake = now - self._worked_at < _AWAKE_S and (working or not policy.reason)
-        conditions = await asyncio.to_thread(self._measure, unix_s, processor_time, awake=awake)
+        conditions = await asyncio.to_thread(self._measure, unix_s, processor_time, pnode.throttle.pids(), awake=awake)
         conditions, limits, before = replace(conditions, exceeded=activity.exceeded), self.limits, policy.reason
         policy.update(limits, conditions, elapsed_s)
         if policy.reason != before:
@@ -115,9 +131,12 @@ class Limiter:
         threads, cores = self._options.threads, os.cpu_count() or 1
         budget = policy.cpu_budget(limits, conditions.load, threads=threads, cores=cores)
         pnode.throttle.limit(budget if working or activity.servings else math.inf)
+        self.throttling = policy.throttling(limits, budget / threads, elapsed_s)
         await self._record(now, unix_s)
 
-    def _measure(self, unix_s: float, processor_time: tuple[float, float], *, awake: bool) -> Conditions:
+    def _measure(
+        self, unix_s: float, processor_time: tuple[float, float], pids: list[int], *, awake: bool
+    ) -> Conditions:
         """Reads the settings and the sensors, and applies ``--keep-awake``. It blocks."""
         try:
             if (current := settings.load(self._home)) != self.settings:
@@ -127,14 +146,8 @@ class Limiter:
             self._settings_problem = f"the limits stay as they were: {error}"
         limits = self.limits
         self._inhibitor.turn(limits.keep_awake and awake)
-        return Conditions(
-            unix_s=unix_s,
-            week_minute=sensors.week_minute(unix_s),
-            on_battery=limits.mains_only and sensors.on_battery(),
-            load=self._load.measure(*processor_time) if self._policy.measures_load(limits) else 0.0,
-            month_bytes=self.totals.month_bytes,
-            paused=os.path.exists(self._home / settings.PAUSED),
-        )
+        load = self._load.measure(*processor_time, pids) if self._policy.measures_load(limits) else 0.0
+        return replace(conditions_of(self._home, limits, self.totals, unix_s), load=load)
 
     def _rest(self, reason: str, *, begins: bool) -> None:
         self._pnode.rest(reason)
@@ -161,9 +174,9 @@ class Limiter:
         if warning not in ("", totals.warning):
             self._tell(warning)
         due = now - self._saved_at >= (_SAVE_S if self._worked_at >= self._saved_at else _IDLE_SAVE_S)
-        if due or (doing, warning) != (totals.doing, totals.warning):
+        if due or (doing, warning, self._policy.busy) != (totals.doing, totals.warning, totals.busy):
             totals.doing_unix_s = totals.doing_unix_s if doing == totals.doing else unix_s
             totals.doing, totals.warning, totals.rests = doing, warning, self._policy.rests
-            totals.disk_bytes, self._saved_at = self._pnode.disk_bytes(), now
+            totals.busy, totals.disk_bytes, self._saved_at = self._policy.busy, self._pnode.disk_bytes(), now
             with suppress(OSError):  # The status line reports a full disk.
                 await asyncio.to_thread(replace(totals).save, self._home)

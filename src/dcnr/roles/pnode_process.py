@@ -124,6 +124,8 @@ class PNodeProcess:
             self.capabilities = replace(self.capabilities, memory_bytes=max(default_memory_bytes(), 1))
         self._limits, self._often_away = saved, False
         self.narrator: Narrator | None = None
+        self._has_volunteer = asyncio.Event()
+        """Set when somebody reads the status or has set a limit. Only then the PNode asks the orchestrator why it is idle."""
         self.reach: Reach | None = None
         self.orchestrators: dict[PeerId, tuple[str, ...]] = {}
         """Addresses of each orchestrator at which this PNode has registered, beginning with the one that it used."""
@@ -324,6 +326,8 @@ class PNodeProcess:
 
     def offer(self, limits: VolunteerLimits, *, often_away: bool, relays: bool) -> None:
         before, self._limits, self._often_away = self.offered(), limits, often_away
+        if limits != VolunteerLimits():
+            self._has_volunteer.set()
         self.folder.space.limit_bytes = limits.disk
         self.pace.up.set_rate(limits.up or self._unlimited_rates[0])
         self.pace.down.set_rate(limits.down or self._unlimited_rates[1])
@@ -356,15 +360,15 @@ class PNodeProcess:
         yield self._announce_offer()
         if self.reach is not None:
             yield self.reach.run()
+        tell, tell_member = options.tell or logger.info, leader.note if leader else None
+        narrator = Narrator(machine, tell, self.security, tell_member, lambda: self.limiter.throttling)
         if options.tell is not None or leader is not None:
-            self.narrator = narrator = Narrator(
-                machine, options.tell or logger.info, self.security, leader.note if leader else None
-            )
-            yield narrator.run()
-            if options.page is not None:
-                yield VolunteerDashboard(
-                    options.page, narrator, self.limiter, self.offered, options.home, self.driver.shutdown
-                ).serve()
+            self._has_volunteer.set()
+        yield self._narrate(narrator)
+        if options.page is not None:
+            yield VolunteerDashboard(
+                options.page, narrator, self.limiter, self.offered, options.home, self.driver.shutdown
+            ).serve()
         if options.metrics is not None:
             from dcnr.roles.metrics.pnode import PNodeMetrics
 
@@ -372,6 +376,11 @@ class PNodeProcess:
             yield options.metrics.serve(metrics.collect)
         if self.liar is not None:
             yield _exit_on(Refused, self.liar.watch(lambda: machine.activity().orchestrators))
+
+    async def _narrate(self, narrator: Narrator) -> None:
+        await self._has_volunteer.wait()
+        self.narrator = narrator
+        await narrator.run()
 
     async def _announce_when_joined(self) -> None:
         await self.driver.joined.wait()

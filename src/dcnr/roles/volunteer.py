@@ -8,7 +8,7 @@ import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -31,7 +31,8 @@ _ASK_S = 20.0
 
 
 class Narrator:
-    """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` tells each machine of its group."""
+    """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` tells each machine of its group.
+    ``throttling`` returns :attr:`Activity.throttling`."""
 
     def __init__(
         self,
@@ -39,7 +40,9 @@ class Narrator:
         tell: Callable[[str], None],
         security: Security | None,
         tell_member: Callable[[str, str], None] | None = None,
+        throttling: Callable[[], str] = str,
     ) -> None:
+        self._throttling = throttling
         self.machine, self.security, self._tell, self._tell_member = machine, security, tell, tell_member
         self.doing = self.lasting = "starting"
         self.since_unix_s = time.time()
@@ -67,7 +70,7 @@ class Narrator:
 
     async def update(self) -> None:
         """Reports changes of the PNode's status. Short tasks do not change the status, and are mentioned once."""
-        current, now = self.machine.activity(), time.monotonic()
+        current, now = replace(self.machine.activity(), throttling=self._throttling()), time.monotonic()
         activity, before = current.lasting(), self._before
         self._before = activity
         if activity.restart is not None and (before is None or activity.restart != before.restart):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -56,13 +57,40 @@ class ProcessorLoad:
     def __init__(self) -> None:
         self._before: tuple[float, float] | None = None
         self._niced = sys.platform == "linux" and os.nice(0) > 0
+        self._threads: dict[int, float] = {}
+        """User time of each thread of the PNode that had a low priority at the previous measurement."""
+        self._niced_s = 0.0
 
-    def measure(self, own_user_s: float, own_system_s: float) -> float:
-        """Returns the share since the previous call, from 0 to 1. The arguments are the PNode's own processor time so far."""
+    def measure(self, own_user_s: float, own_system_s: float, pids: Iterable[int]) -> float:
+        """Returns the share since the previous call, from 0 to 1. The arguments are the PNode's own processor time so far, and the ids of
+        its processes."""
         times = psutil.cpu_times()
-        others_s = times.user + times.system - own_system_s - (0.0 if self._niced else own_user_s)
+        others_s = (
+            times.user + times.system - own_system_s - (0.0 if self._niced else own_user_s - self._niced_user_s(pids))
+        )
         total_s = times.user + times.system + times.nice + times.idle + getattr(times, "iowait", 0.0)
         before, self._before = self._before, (others_s, total_s)
         if before is None or total_s <= before[1]:
             return 0.0
         return min(max((others_s - before[0]) / (total_s - before[1]), 0.0), 1.0)
+
+    def _niced_user_s(self, pids: Iterable[int]) -> float:
+        """Returns the user time so far of the PNode's threads with a low priority, which Linux leaves out of the machine's user time."""
+        if sys.platform != "linux":
+            return 0.0
+        before, self._threads = self._threads, {}
+        for pid in pids:
+            with suppress(OSError, psutil.Error):  # It has ended.
+                self._threads |= _niced_threads(pid)
+        self._niced_s += sum(max(user_s - before.get(thread, 0.0), 0.0) for thread, user_s in self._threads.items())
+        return self._niced_s
+
+
+def _niced_threads(pid: int) -> dict[int, float]:
+    """Returns the user time of each thread of a Linux process that has a low priority."""
+    niced = set()
+    for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+        with suppress(ProcessLookupError):
+            if os.getpriority(os.PRIO_PROCESS, thread) > 0:
+                niced.add(thread)
+    return {one.id: one.user_time for one in psutil.Process(pid).threads() if one.id in niced} if niced else {}

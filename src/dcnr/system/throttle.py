@@ -72,6 +72,10 @@ class Throttle:
         if budget < math.inf:
             self._limited.set()
 
+    def pids(self) -> list[int]:
+        """Returns the ids of this process and its workers."""
+        return [os.getpid(), *(worker.process.pid for worker in self._workers)]
+
     def processor_time(self) -> tuple[float, float]:
         """Returns the user and system time of this process and its workers so far, in seconds."""
         while not self._started.empty():

@@ -30,6 +30,8 @@ class Totals:
     """Unix times at which the newest rests began."""
     doing: str = ""
     doing_unix_s: float = 0.0
+    busy: bool = False
+    """Whether other programs make the PNode rest, or would without its other reasons."""
     warning: str = ""
     """Why a limit cannot be applied; '' = all are."""
 

@@ -81,7 +81,7 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
     if info.quarantine:
         return "quarantined", "In quarantine", info.quarantine
     if info.paused:
-        return "paused", "Paused", "Its volunteer has paused it."
+        return "paused", "Paused", "Its volunteer has paused it, or has set a limit that makes it rest."
     if info.colour in ("gone", "red"):
         return "gone", "Gone", "It has left, or it does not answer."
     work, why = [], []

@@ -117,6 +117,10 @@ class ServedModels:
         versions = [served.weights for served in self._served.values()]
         return any(one.released and one.release is not None and one.release.id == release for one in versions)
 
+    def sizes(self) -> list[tuple[str, int]]:
+        """The name of each served model, and the least memory of a replica."""
+        return [(served.weights.name, served.weights.need.size_bytes) for served in self._served.values()]
+
     def served(self, id: str) -> ReplicaSet | None:
         """The replica set of the model version with this id."""
         return self._served.get(id)

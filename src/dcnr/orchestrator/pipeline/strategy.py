@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
+from dcnr.model.memory import mb
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.twins import Twins
 from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
@@ -166,6 +167,8 @@ class PipelineParallel(Strategy):
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
         if node.capabilities.numeric_class not in classes:
             return "its bits would differ, because it has another numeric class than the session"
+        if node.capabilities.memory_bytes < (typical_bytes := self._placing.typical_unit_bytes):
+            return f"it has less memory than the {mb(typical_bytes)} that a typical layer of the model needs"
         return "the session is a pipeline that has enough machines, or needs one with more memory"
 
     # --- takeover -------------------------------------------------------------------------------------------

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import cached_property
+from statistics import median_low
 from typing import Any
 
 from dcnr.errors import DISK_LIMIT
@@ -11,6 +13,7 @@ from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.pipeline.twins import paired
+from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
@@ -45,6 +48,11 @@ class Placing:
         """Instance of the placement that was current when clients last got a ``Waiting`` event. It keeps the event from being repeated."""
         self._backoff_s = 0.0
         """Minimum seconds before a PNode that refused a ticket for lack of memory is tried again. It doubles until the session runs."""
+
+    @cached_property
+    def typical_unit_bytes(self) -> int:
+        """The median memory of the model's units: the groups of VNodes that a pipeline cannot split."""
+        return median_low(unit.alone_bytes for unit in units_of(self.problem(), [1])[1])
 
     def begin_again(self) -> None:
         """Forget refusals and failures, because the session is resumed after it had ended."""

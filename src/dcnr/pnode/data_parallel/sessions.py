@@ -9,6 +9,7 @@ from dcnr.errors import DCNRError
 from dcnr.flow import Flows
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId
 from dcnr.machine import Delete, Effect, Instant, Send
+from dcnr.model.memory import mb
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.contributor import ContributorSession
 from dcnr.pnode.data_parallel.local_step import SumSigner
@@ -82,7 +83,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             if not reason and not contributor.updates:
                 reason = self.reserve_disk(session, exchanged_bytes(trained_values(contributor.network)))
             if not reason and missing:
-                reason = f"needs {contributor.reserved_bytes} bytes, {contributor.reserved_bytes - missing} are free"
+                reason = f"it needs {mb(contributor.reserved_bytes)} of memory, and {mb(contributor.reserved_bytes - missing)} are free"
                 reason += f"; {self._processes.group.advice()}"
         if reason:
             refusal = m.Contribution(
