@@ -55,7 +55,7 @@ def flood(outcomes: int) -> None:
     DataClient.put_object, SnapshotStore.admit = put_object, note_token  # type: ignore[assignment]
 
 
-if __name__ == "__main__":
+def main() -> None:
     kind, value, *words = sys.argv[1:]
     limit(int(value)) if kind == "limited" else flood(os.open(value, os.O_WRONLY | os.O_CREAT))
     app(["pnode", *words])

@@ -18,6 +18,7 @@ from dcnr.model.inference_memory import memory
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.chats import talk
+from tests.e2e.processes import wait_for_nodes
 from tests.waiting import until
 
 PAIRS = [(f"Is {n} even?\x1b[2J", "no" if n % 2 else "yes") for n in range(40)]
@@ -27,7 +28,8 @@ TEXT = "".join(f"{n} and {n} are {2 * n}.\n" for n in range(200))
 
 @pytest.fixture(scope="module")
 def local(tmp_path_factory):
-    with LocalNetwork(tmp_path_factory.mktemp("network"), 3, gateway=("--listen", "127.0.0.1:0")) as network:
+    """One PNode, until a test needs more: each one starts a serving process for each evaluation."""
+    with LocalNetwork(tmp_path_factory.mktemp("network"), 1, gateway=("--listen", "127.0.0.1:0")) as network:
         yield network
 
 
@@ -158,7 +160,13 @@ def test_all_pnodes_take_part_and_a_lost_one_changes_nothing(local, net):
             killed.append(local.kill(0))
 
     killed = []
+    (alone,) = net.evaluate("plain", RECORDS * 4)
+    local.start_pnode()
+    local.start_pnode()
+    wait_for_nodes(net, 3)
+    until(lambda: not any(state.name == "plain" for node in net.nodes() for state in node.servings))
     (whole,) = net.evaluate("plain", RECORDS * 4)
+    assert whole.loss == alone.loss
     assert set(whole.pnodes) == {child.peer for child in local.pnodes}
     until(lambda: not any(state.name == "plain" for node in net.nodes() for state in node.servings))
     (disturbed,) = net.evaluate("plain", RECORDS * 4, on_progress=kill)

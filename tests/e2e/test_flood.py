@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import dcnr
+from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Finished
 from tests.e2e.flooding import JUNK_BYTES
@@ -20,14 +19,17 @@ LIMIT_BYTES = 12 << 20
 
 
 @contextmanager
-def modified_pnode(home: Path, orchestrator: str, *modification: object) -> Iterator[None]:
-    words = [sys.executable, "-m", "tests.e2e.flooding", *map(str, modification), "--home", str(home)]
-    words += ["--bootstrap", orchestrator, "--listen", "127.0.0.1:0", "--threads", "1", "--device", "cpu"]
-    with subprocess.Popen(words, cwd=Path(__file__).parents[2], stderr=subprocess.DEVNULL) as process:
+def modified_pnode(home: Path, network: LocalNetwork, *modification: object) -> Iterator[None]:
+    words = [*map(str, modification), "--home", str(home)]
+    words += ["--bootstrap", network.address, "--listen", "127.0.0.1:0", "--threads", "1", "--device", "cpu"]
+    with open(f"{home}.log", "wb") as log:
+        process = FORK_SERVERS.popen("tests.e2e.flooding", words, network._environment(), log, PNODE)
+    with process.stdin, process.stdout:
         try:
             yield
         finally:
             process.kill()
+            process.wait()
 
 
 def size_of(folder: Path) -> int:
@@ -42,8 +44,8 @@ def test_a_flooded_home_stays_below_its_limit_and_the_session_finishes(tmp_path:
     home, outcomes = tmp_path / "flooded", tmp_path / "outcomes"
     with (
         LocalNetwork(tmp_path / "network", 0, 1) as local,
-        modified_pnode(home, local.address, "limited", LIMIT_BYTES),
-        modified_pnode(tmp_path / "flooding", local.address, "flooding", outcomes),
+        modified_pnode(home, local, "limited", LIMIT_BYTES),
+        modified_pnode(tmp_path / "flooding", local, "flooding", outcomes),
         dcnr.connect(local.address) as client,
     ):
         until(lambda: [node.colour for node in client.nodes()] == ["green"] * 2)
