@@ -111,9 +111,7 @@ def asked_after(network: FakeNetwork) -> list[int]:
 ALL = [step(1), step(2), step(3), step(4), FINISHED]
 
 
-def test_a_client_that_knows_one_orchestrator_learns_the_others_before_it_ends() -> None:
-    ended = Unreachable("a has ended")
-    a, b = owner([record(step(1)), record(step(2)), ended], [ended]), owner([record(event) for event in ALL[2:]])
+def status(*others: str) -> Status:
     descriptor = Descriptor(
         peer=PeerId("a"),
         incarnation=Incarnation(boot=1, nonce=""),
@@ -122,7 +120,7 @@ def test_a_client_that_knows_one_orchestrator_learns_the_others_before_it_ends()
         version_min=1,
         version_max=1,
     )
-    a.answers[GetStatus] = Status(
+    return Status(
         descriptor=descriptor,
         uptime_s=1.0,
         nodes=1,
@@ -130,8 +128,20 @@ def test_a_client_that_knows_one_orchestrator_learns_the_others_before_it_ends()
         sessions=1,
         store="",
         resident_bytes=0,
-        others=("b",),
+        others=others,
     )
+
+
+def test_datasets_are_read_at_an_address_that_answers() -> None:
+    private, public = FakeNetwork({GetStatus: GONE}), FakeNetwork({GetStatus: status()})
+    public.datasets["d"] = b"{}"
+    assert with_client({"private": private, "public": public}, AsyncClient.datasets) == [("d", b"{}")]
+
+
+def test_a_client_that_knows_one_orchestrator_learns_the_others_before_it_ends() -> None:
+    ended = Unreachable("a has ended")
+    a, b = owner([record(step(1)), record(step(2)), ended], [ended]), owner([record(event) for event in ALL[2:]])
+    a.answers[GetStatus] = status("b")
     assert with_client({"a": a, "b": b}, followed, addresses="a") == ALL
 
 

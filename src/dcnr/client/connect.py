@@ -168,7 +168,7 @@ class AsyncClient(PeopleRequests):
             )
         if on_understood is not None:
             on_understood(prepared.understood)
-        return await upload(self.data, prepared, on_progress)
+        return await upload(await self._orchestrators.answering_data(), prepared, on_progress)
 
     async def chat_examples(
         self,

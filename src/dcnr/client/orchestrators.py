@@ -45,6 +45,12 @@ class OrchestratorPool:
             await data.close()
             await calls.close()
 
+    async def answering_data(self) -> DataCalls:
+        """The data service of an orchestrator that answers. The first address of an invite may only work in the founder's LAN."""
+        if len(self._addresses) > 1:
+            await self.expect(GetStatus(), Status)
+        return self.data
+
     async def expect(self, message: Message, kind: type[Reply]) -> Reply:
         """Make a unary call. Raises :class:`ProtocolError` if the reply is not of ``kind``, and a :class:`Refusal`'s error."""
         tried: set[str] = set()

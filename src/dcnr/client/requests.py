@@ -159,7 +159,8 @@ class Requests:
 
     async def datasets(self) -> list[tuple[DatasetId, bytes]]:
         """Ids and manifests (JSON) of all datasets."""
-        return [(DatasetId(i), manifest) for i, manifest in await self.data.list_datasets()]
+        data = await self._orchestrators.answering_data()
+        return [(DatasetId(i), manifest) for i, manifest in await data.list_datasets()]
 
     async def sessions(self) -> tuple[m.SessionInfo, ...]:
         """All sessions, newest last."""
@@ -213,7 +214,7 @@ class Requests:
         """Returns the id and manifest of a dataset, by id, unique prefix, or name (then the newest one). Raises :class:`UnknownName`."""
         _check_text("the dataset's name", name)
         try:
-            dataset, manifest = await self.data.get_dataset(name)
+            dataset, manifest = await (await self._orchestrators.answering_data()).get_dataset(name)
         except NotFound as error:
             raise UnknownName(str(error)) from error
         return DatasetId(dataset), manifest
@@ -246,7 +247,7 @@ class Requests:
         deadline = loop.time() + self.limits.client_patience_s
         while True:
             try:
-                return await self.data.get_evidence(name)
+                return await (await self._orchestrators.answering_data()).get_evidence(name)
             except NotFound as error:
                 command = check_command(name)
                 if not name or not any(command in node.quarantine for node in await self.nodes()):
@@ -262,7 +263,7 @@ class Requests:
         uses it."""
         _check_text("the dataset's name", name)
         try:
-            return DatasetId(await self.data.delete_dataset(name))
+            return DatasetId(await (await self._orchestrators.answering_data()).delete_dataset(name))
         except NotFound as error:
             raise UnknownName(str(error)) from error
 
