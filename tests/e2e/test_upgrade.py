@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,7 +20,7 @@ from dcnr.inference.serving_class import KNOWN_ANSWERS
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_releases import MODEL, Half
-from tests.released import SOURCES
+from tests.released import SOURCES, unpack
 
 
 @pytest.mark.trial
@@ -40,8 +39,7 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
 ) -> None:
     """A rolling upgrade: the orchestrator runs each of two released versions, and the network begins with a PNode of each."""
     for release in {first, later}:
-        with tarfile.open(SOURCES[release]) as archive:
-            archive.extractall(tmp_path / release, filter="data")
+        unpack(SOURCES[release], tmp_path / release)
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     np.savez(tmp_path / "data.npz", tokens=tokens[:, :-1], targets=tokens[:, 1:])
     model = dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=64, context=16)
@@ -110,8 +108,7 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     """Starts a process of this version, or with ``old`` one of version 0.2."""
-    with tarfile.open(SOURCES["20ec03c"]) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(SOURCES["20ec03c"], tmp_path)
     processes = Processes(tmp_path)
 
     def start(role, *arguments, old=False):

@@ -49,6 +49,12 @@ CATALOGUE = "6fdd41d3f882d2112ef687ce7d5fcda6abd82096e28370d395bd7b5560f92835"
 """What its PNodes and records say of its node types, with no other package installed."""
 
 
+def unpack(file: Path, folder: Path) -> None:
+    with tarfile.open(file) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters.
+        archive.extractall(folder)
+
+
 def requests() -> Iterator[m.CreateSession]:
     """Sessions that its clients ask for: of the network and the dataset that are in the store."""
     for name, message in _messages():

@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import json
 import os
-import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -24,7 +23,7 @@ from dcnr.session.log import record_key
 from dcnr.transport.grpc.client import OrchestratorClient
 from tests.metrics.scraping import free_address, get
 from tests.model.test_node_packages import install
-from tests.released import FOLDER, STORE, WEIGHTS, requests, routes
+from tests.released import FOLDER, STORE, WEIGHTS, requests, routes, unpack
 
 
 def digest(state: Mapping[str, np.ndarray]) -> str:
@@ -51,8 +50,7 @@ def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytes
         "PYTHONPATH", os.pathsep.join([str(packages), os.environ.get("PYTHONPATH", "")]).strip(os.pathsep)
     )
     store = tmp_path / "store"
-    with tarfile.open(STORE) as archive:
-        archive.extractall(store, filter="data")
+    unpack(STORE, store)
     with LocalNetwork(tmp_path / "home", 2, store=str(store)) as network, dcnr.connect(network.address) as client:
         assert all("cube 1 of cubes 1.2" in node.capabilities.node_types for node in client.nodes())
         for session, sha256 in WEIGHTS.items():
@@ -75,8 +73,7 @@ def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytes
 
 
 def test_a_store_of_version_0_2_goes_on_behind_the_same_http_routes(tmp_path: Path) -> None:
-    with tarfile.open(FOLDER / "store-20ec03c.tar.gz") as archive:
-        archive.extractall(tmp_path / "store", filter="data")
+    unpack(FOLDER / "store-20ec03c.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / "store-20ec03c.json").read_text())
     finished, suspended = weights
     local = LocalNetwork(tmp_path / "home", 2, store=str(tmp_path / "store"), gateway=("--listen", "127.0.0.1:0"))
@@ -98,8 +95,7 @@ def test_a_store_of_version_0_2_goes_on_behind_the_same_http_routes(tmp_path: Pa
 
 def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metrics(tmp_path: Path) -> None:
     store = tmp_path / "store"
-    with tarfile.open(FOLDER / "store-ad64d92.tar.gz") as archive:
-        archive.extractall(store, filter="data")
+    unpack(FOLDER / "store-ad64d92.tar.gz", store)
     weights, person = (json.loads((FOLDER / name).read_text()) for name in ("store-ad64d92.json", "person.json"))
     (store / f"people/directory/{4:020}").write_text(person["entry"])
     metrics = {"orchestrator": free_address(), "pnode": free_address()}

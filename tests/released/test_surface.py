@@ -23,7 +23,7 @@ from dcnr.cli.main import app
 from dcnr.client import blocking, connect
 from dcnr.config import LIMITS, Limits
 from dcnr.inference.outputs import TokenChunk
-from tests.released import FOLDER, SOURCES, SURFACE
+from tests.released import FOLDER, SOURCES, SURFACE, unpack
 from tests.sources import SRC
 
 NODE_TYPES = {
@@ -141,8 +141,7 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
 @pytest.mark.parametrize("module", ["dcnr.roles.contributing", "dcnr.roles.serving"])
 def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(module, tmp_path) -> None:
     """The server has the released modules in memory, and finds the child's new file."""
-    with tarfile.open(SOURCES["20ec03c"]) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(SOURCES["20ec03c"], tmp_path)
     server = f"""
 import importlib, sys, dcnr.config, dcnr.roles
 dcnr.__path__[:], dcnr.roles.__path__[:] = [{str(SRC / "dcnr")!r}], [{str(SRC / "dcnr" / "roles")!r}]
