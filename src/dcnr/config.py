@@ -277,6 +277,8 @@ class Limits:
     """Pause between two searches for submitted texts that a crash has left behind. Each lists all texts."""
     ballot_tokens: int = 384
     """Longest answer in a ballot: about a phone's screen."""
+    ballot_reasoning_tokens: int = 2048
+    """Further tokens for the hidden reasoning before an answer in a ballot. A voter waits for them, some minutes at most."""
     dashboard_viewers: int = 64
     """Most open dashboards of a gateway, with an API key and without one each. So they leave most of ``http_requests`` to inference."""
     dashboard_interval_s: float = 1.0

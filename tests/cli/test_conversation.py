@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import io
 from contextlib import aclosing
 
 import pytest
 
 from dcnr.cli.conversation import ChatSettings, Conversation
+from dcnr.cli.show.conversing import Terminal
+from dcnr.client.blocking import LoopThread
 from dcnr.errors import UsageError
 from tests.gateway.serving import Model, Network
 
@@ -31,6 +34,20 @@ async def test_the_model_reads_what_was_said_before():
     assert await ask(talk, "Who is there?") == await ask(talk, "And then?") == "Hello, world!"
     first = "system: Be brief.\nuser: Who is there?\n"
     assert read(model) == [first, f"{first}assistant: Hello, world!\nuser: And then?\n"]
+
+
+@pytest.mark.parametrize("think", [False, True])
+def test_reasoning_is_neither_printed_nor_remembered_as_the_answer(think, monkeypatch, capsys):
+    model, loop = Model(says="<think>Let me see.</think>\n\nYes", chat_template="<think>"), LoopThread()
+    monkeypatch.setattr("sys.stdin", io.StringIO("One?\nTwo?\n"))
+    try:
+        Terminal(loop, conversation(model, max_tokens=50, think=think)).talk()
+    finally:
+        loop.stop()
+    printed = capsys.readouterr()
+    assert (printed.out, printed.err.count("Let me see.\n")) == ("Yes\nYes\n", 2 * think)
+    assert "of reasoning" in printed.err
+    assert read(model)[1] == "user: One?\nassistant: Yes\nuser: Two?\n"
 
 
 async def test_a_stopped_answer_is_remembered_as_far_as_it_came():

@@ -210,8 +210,29 @@ async def test_the_time_of_a_pair_does_not_depend_on_whose_answer_is_longer(text
     assert (tuple(one.text for one in answers), slow.decoded) == (texts, 21)
 
 
+@pytest.mark.parametrize(
+    ("prompt", "says", "expected"),
+    [
+        ("Hi", "<think>longer than an answer</think>\n\nYes", ("Yes", "stop")),
+        ("Hi<think>\n", "the prompt has begun it</think>Yes", ("Yes", "stop")),
+        ("Hi", "<think>hm</think>" + "y" * 20, ("y" * 10, "length")),
+        ("Hi", "<think>" + "endless " * 20, ("", "length")),
+        ("Hi", "Yes", ("Yes", "stop")),
+    ],
+)
+async def test_reasoning_is_hidden_and_takes_nothing_from_the_answer(prompt, says, expected):
+    thinking, plain = Endless(says=says, chat_template="<think>", pause=1), Endless(says="n" * 20, pause=5)
+    prompts = [Prompt(tokens=tuple(text.encode())) for text in (prompt, "Hi")]
+    answers = await answer_pair([thinking, plain], prompts, 10, 50)
+    assert [(one.text, one.finish) for one in answers] == [expected, ("n" * 10, "length")]
+    assert plain.decoded >= answers[0].tokens, "the time does not tell which model has reasoned"
+
+
 async def test_a_pair_does_not_say_which_answer_is_whose():
-    model, orchestrator = Model(), Orchestrator(voting=True)
+    model, orchestrator = (
+        Model(says="<think>I am new</think> Hello, world!\n", chat_template="<think>"),
+        Orchestrator(voting=True),
+    )
     async with gateway(model, orchestrator) as call:
         for _ in range(20):
             pair = json.loads(

@@ -56,7 +56,9 @@ def chat(
             min=0, max=LIMITS.integer_most, help="The same seed gives the same responses. Default: a new one."
         ),
     ] = None,
-    think: Annotated[bool, typer.Option("--think", help="Turn on thinking mode, if the model has one.")] = False,
+    think: Annotated[
+        bool, typer.Option("--think", help="Turn on thinking mode, if the model has one, and show its reasoning.")
+    ] = False,
     yes: YesOption = False,
     network: NetworkOption = None,
 ) -> None:

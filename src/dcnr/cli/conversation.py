@@ -9,7 +9,9 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
+from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
+from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.sampling_defaults import own_sampling
 
 FALLBACK_SAMPLING = {"temperature": 0.8}
@@ -27,7 +29,8 @@ class ChatSettings:
     """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.protocol.inference.Sampling`."""
     seed: int | None = None
     think: bool = False
-    """Value of ``enable_thinking`` for the chat template. Only templates of models with an optional thinking mode read it."""
+    """Value of ``enable_thinking`` for the chat template. Only templates of models with an optional thinking mode read it. Without it,
+    the reasoning of other models is left out of the response's chunks."""
 
 
 class Conversation:
@@ -35,7 +38,7 @@ class Conversation:
 
     def __init__(self, network: TextModels, name: str, settings: ChatSettings) -> None:
         self.history: list[tuple[str, str]] = []
-        """Pairs of user message and response. A response that was stopped is kept as far as it was generated."""
+        """Pairs of user message and response, without reasoning. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
         """Number of old (message, response) pairs that were dropped from the chat history to fit the context length."""
         self._network = network
@@ -61,6 +64,8 @@ class Conversation:
             seed=settings.seed,
             stop=prompt.stop,
             begins=True,
+            output=OutputFormat(reasoning=reasoning_after(model, prompt)),
+            include_reasoning=settings.think,
         )
         text = ""
         try:

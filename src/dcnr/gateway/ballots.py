@@ -1,7 +1,8 @@
 """The endpoints of a blind vote: generates a pair of answers, remembers which is the candidate's, and casts the ballot.
 
 Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
-settings and no shared prefix cache, and both decode as many tokens as the longer answer has before either is shown.
+settings and no shared prefix cache, and both decode as many tokens as the longer answer has before either is shown. Reasoning
+is never shown: it is no part of an answer, and its presence or style would tell which model is which.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.text_stream import TextChunk, interleave
 from dcnr.gateway.writing import EventStream, event
+from dcnr.inference.chat.output import OutputFormat, OutputParser
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
 from dcnr.people.directory import OWNER
@@ -41,9 +44,12 @@ _PAIRS_KEPT = 8
 """Pairs of answers on which a person can still cast a ballot, or repeat one whose reply was lost."""
 
 
-async def _decode(model: TextModel, prompt: Prompt, max_tokens: int) -> AsyncGenerator[TextChunk]:
-    """Yields an answer token by token. After the chunk that ends it, the model goes on decoding, and chunks have no text."""
-    text = Detokenizer(model.tokenizer, model.ends, begins=True, stop=prompt.stop)
+async def _decode(model: TextModel, prompt: Prompt, max_tokens: int, most: int) -> AsyncGenerator[TextChunk]:
+    """Yields an answer of up to ``most`` tokens, one by one and without the text of its reasoning. After the chunk that ends it, the model
+    goes on decoding up to ``max_tokens``, and chunks have no text."""
+    output = OutputFormat(reasoning=reasoning_after(model, prompt))
+    text = Detokenizer(model.tokenizer, model.ends, begins=True, stop=prompt.stop, markers=output.markers)
+    parser = OutputParser(output)
     chunks = model.stream(
         prompt.tokens,
         max_tokens=max_tokens,
@@ -55,26 +61,32 @@ async def _decode(model: TextModel, prompt: Prompt, max_tokens: int) -> AsyncGen
         min_tokens=0,
         cache_salt=secrets.token_hex(16),
     )
-    ended = False
+    finish, answered = "", 0
     async with aclosing(chunks):
         async for chunk in chunks:
             for token in chunk.tokens:
-                if ended:
+                if finish:
                     yield TextChunk(tokens=1)
                     continue
-                piece = text.push(token)
-                ended = text.stopped or token in model.ends
-                yield TextChunk(text=piece + text.finish() if ended else piece, tokens=1, finish="stop" * ended)
-    if not ended:
-        yield TextChunk(text=text.finish(), finish="length")
+                piece = parser.push(text.push(token)).content
+                answered += bool(answered or piece)
+                finish = "stop" if text.stopped or token in model.ends else "length" if answered >= most else ""
+                rest = parser.push(text.finish(), last=True).content if finish else ""
+                yield TextChunk(text=piece + rest, tokens=1, finish=finish)
+    if not finish:
+        yield TextChunk(text=parser.push(text.finish(), last=True).content, finish="length")
 
 
-async def answer_pair(models: Sequence[TextModel], prompts: Sequence[Prompt], most: int) -> list[TextChunk]:
-    """Generates one answer of each model. The time that it takes depends on the longer answer, but not on whose that is."""
+async def answer_pair(
+    models: Sequence[TextModel], prompts: Sequence[Prompt], most: int, reasoning_most: int = 0
+) -> list[TextChunk]:
+    """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
+    depends on the longer completion, but not on whose that is."""
     pairs = list(zip(models, prompts, strict=True))
-    max_tokens = min(fitting_tokens(prompt.tokens, most, model.context, "question") for model, prompt in pairs)
+    total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
+    max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
-    async with aclosing(interleave([_decode(model, prompt, max_tokens) for model, prompt in pairs], None)) as chunks:
+    async with aclosing(interleave([_decode(*pair, max_tokens, most) for pair in pairs], None)) as chunks:
         async for number, chunk in chunks:
             decoded[number] += chunk.tokens
             if not answers[number].finish:
@@ -120,7 +132,9 @@ def routes() -> list[Route]:
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)
         async with people_of(request).slot(caller, models[1], len(models)):
-            answers = await answer_pair(models, prompts, gateway.limits.ballot_tokens)
+            answers = await answer_pair(
+                models, prompts, gateway.limits.ballot_tokens, gateway.limits.ballot_reasoning_tokens
+            )
         receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
         own[receipt] = m.CastBallot(
             key="", vote=prepared.vote, receipt=receipt, question=prepared.question, pick="", candidate=side
@@ -129,7 +143,8 @@ def routes() -> list[Route]:
             del own[next(iter(own))]
         ordered = answers if side == SIDES[0] else answers[::-1]
         shown = {
-            side: {"text": one.text, "cut": one.finish == "length"} for side, one in zip(SIDES, ordered, strict=True)
+            side: {"text": one.text.strip(), "cut": one.finish == "length"}
+            for side, one in zip(SIDES, ordered, strict=True)
         }
         return {"receipt": receipt, "prompt": messages, **shown}
 

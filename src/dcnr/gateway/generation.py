@@ -15,21 +15,19 @@ from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
+from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.structured import Structure, compiled, read_logit_bias, read_structure
 from dcnr.gateway.text_stream import CompletionParams
 from dcnr.gateway.tools import Tool
 from dcnr.gateway.unsupported import refuse_unsupported
-from dcnr.inference.chat.output import reasoning_markers
 from dcnr.inference.constraints.sandbox import GrammarSandbox
-from dcnr.inference.detokenizer import begins_text, decoded
+from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.validation import fitting_tokens
 from dcnr.protocol.inference import RANGES, Constraint, Sampling
 from dcnr.session.release import CURRENT
 
 _SEED_MOST = 2**63 - 1
-_PROMPT_END_TOKENS = 32
-"""Number of a prompt's last tokens in which a chat template may begin or end reasoning."""
 _ENDING_FIELDS = (
     "stop",
     "stop_token_ids",
@@ -101,8 +99,7 @@ async def read_chat(
     if fields.flag("echo"):
         raise fields.refused("echo", "only /v1/completions supports it")
     prompt = await read_conversation(fields, model, gateway.limits, name)
-    prompt_end = decoded(model.tokenizer, prompt.tokens[-_PROMPT_END_TOKENS:])
-    reasoning = None if prompt.continued else reasoning_markers(model.chat_template, prompt_end)
+    reasoning = reasoning_after(model, prompt)
     structure = await read_structure(fields, response_format, model, gateway.limits, reasoning)
     return await read_generation(
         gateway, fields, model, [prompt.tokens], structure, name=name, max_tokens=None, chat=prompt, logprobs=logprobs

@@ -70,7 +70,7 @@ class Terminal:
             with ExitStack() as waiting, closing(self._loop.iterate(self._conversation.ask(question))) as parts:
                 waiting.enter_context(_busy())
                 for part in parts:
-                    if part.tokens:
+                    if part.visible:
                         waiting.close()
                     shown.add(part)
         except KeyboardInterrupt:
@@ -80,8 +80,10 @@ class Terminal:
         except DCNRError as error:
             if not self._interactive:
                 raise
+            shown.end_reasoning()
             warn(f"{shown.line_end}error: {error}")
             return False
+        shown.end_reasoning()
         if shown.line_end or not self._interactive:
             sys.stdout.write("\n")
             sys.stdout.flush()
@@ -97,7 +99,9 @@ class _StreamedResponse:
     def __init__(self) -> None:
         self.finish = ""
         self._text = ""
-        self._written = 0
+        self._written = self._reasoning_tokens = 0
+        self._in_reasoning = False
+        """Whether the last output is reasoning, whose line has not ended."""
         self._tokens = self._first_tokens = 0
         self._first_s = self._last_s = 0.0
         self._untrusted: frozenset[str] = frozenset()
@@ -110,6 +114,12 @@ class _StreamedResponse:
             self._tokens += part.tokens
         self.finish = part.finish
         self._untrusted |= part.untrusted
+        self._reasoning_tokens += part.reasoning_tokens
+        if part.reasoning:
+            _remark(strip_controls(part.reasoning), end="")
+            self._in_reasoning = True
+        if part.text:
+            self.end_reasoning()
         self._text += strip_controls(part.text)
         # Many responses begin or end with whitespace, which only separates them from other messages in the prompt.
         visible = self._text.strip()
@@ -117,6 +127,11 @@ class _StreamedResponse:
             sys.stdout.write(visible[self._written :])
             sys.stdout.flush()
             self._written = len(visible)
+
+    def end_reasoning(self) -> None:
+        if self._in_reasoning:
+            _remark("")
+            self._in_reasoning = False
 
     @property
     def line_end(self) -> str:
@@ -127,6 +142,8 @@ class _StreamedResponse:
     def summary(self) -> str:
         """Status line with the response's length and decode speed, which excludes the time to first token."""
         text = f"{self._tokens} token{'s' * (self._tokens != 1)}"
+        if self._reasoning_tokens:
+            text += f" ({self._reasoning_tokens} of reasoning)"
         if self._last_s > self._first_s:
             text += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
         text += {STOPPED: ", stopped", LENGTH: ", truncated at the token limit"}.get(self.finish, "")
@@ -141,6 +158,6 @@ def _busy() -> AbstractContextManager[object]:
     return Console(stderr=True).status("")
 
 
-def _remark(text: str) -> None:
-    """Prints a dimmed line on standard error, to set it apart from the model's text."""
-    Console(stderr=True, highlight=False, markup=False, soft_wrap=True).print(text, style="dim")
+def _remark(text: str, end: str = "\n") -> None:
+    """Prints a dimmed line on standard error, to set it apart from the model's answer."""
+    Console(stderr=True, highlight=False, emoji=False, markup=False, soft_wrap=True).print(text, style="dim", end=end)
