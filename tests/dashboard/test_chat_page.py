@@ -53,8 +53,25 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
             "[document.documentElement, document.querySelector('.messages')].every((one) => one.scrollWidth <= one.clientWidth)"
         )
 
+        await page.get_by_role("button", name="Write a better one").click()
+        await page.get_by_label("Better answer").fill("A line.\n" * 30)
+        for height in (400, 740):  # With a keyboard on the screen, and without.
+            await page.set_viewport_size({"width": 360, "height": height})
+            box = await page.get_by_role("button", name="Submit").bounding_box()
+            assert box["y"] + box["height"] <= height
+        page.once("dialog", lambda dialog: dialog.dismiss())
+        await page.get_by_role("button", name="Cancel").click()
+        assert await page.get_by_label("Better answer").input_value() == "A line.\n" * 30
+        page.once("dialog", lambda dialog: dialog.accept())
+        await page.get_by_role("button", name="Cancel").click()
+
+        model.untrusted_peer = "stranger"
         await say("two", 2)
         assert prompt().endswith(f"assistant: {ANSWER}\nuser: two\n")
+        await page.reload()
+        await answered(2)
+        answers = await page.locator(".message.assistant").all_inner_texts()
+        assert ["An untrusted machine has computed this answer" in one for one in answers] == [False, True]
         model.says, model.chat_template = "<think>pondering</think>again", "<think>"
         await page.get_by_role("button", name="Retry").click()
         await shows(page, "again")

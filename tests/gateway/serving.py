@@ -62,6 +62,7 @@ class Model:
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
     serving: ServingState = field(default_factory=ServingState)
+    untrusted_peer: str = ""
     piece_tokens: int = 1
     """Tokens in one message."""
     fails: Exception | None = None
@@ -115,6 +116,7 @@ class Model:
                     logprobs=tuple(logprobs_of(token, top) for token in some) if top >= 0 else (),
                     finish="" if not last else STOP if some[-1] == self.end else LENGTH,
                     cached=3 if start == 0 else 0,
+                    untrusted_peer=self.untrusted_peer,
                 )
                 if self.go_on is not None:
                     await self.go_on.wait()

@@ -40,8 +40,9 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
     (dialog.current.querySelector("textarea") ?? dialog.current.querySelector("h2")).focus();
     dialog.current.scrollTop = 0;
   }, []);
+  const mayClose = () => !edited || confirm("Discard your answer?");
   return html`
-    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${(event) => edited && !confirm("Discard your answer?") && event.preventDefault()}>
+    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${(event) => mayClose() || event.preventDefault()}>
       <h2 tabindex="-1">Share ${examples.length === 1 ? "this example" : count(examples.length, "example")}?</h2>
       <div class="sheet">
         ${children}
@@ -51,7 +52,7 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
       <${Audience} me=${me} />
       <${Failure} error=${error} />
       <div class="row end">
-        <button class="quiet" onClick=${() => onClose()}>Cancel</button>
+        <button class="quiet" onClick=${() => mayClose() && onClose()}>Cancel</button>
         <button disabled=${busy || !ready} onClick=${submit}>${busy ? "Submitting…" : "Submit"}</button>
       </div>
     </dialog>`;

@@ -3,7 +3,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/ht
 import { newChat, useConversations } from "../conversations.js";
 import { ask, events } from "../live.js";
 import { Markdown, copy } from "../markdown.js";
-import { Banner, Failure } from "../parts.js";
+import { Banner, Failure, Untrusted } from "../parts.js";
 import { Rating, thanks } from "../sharing.js";
 import { count, sentence } from "../words.js";
 
@@ -63,14 +63,14 @@ function Composer({ label, initial = "", action, onSubmit, onCancel, cancel, dis
   return html`
     <form class="composer" onSubmit=${submit}>
       <textarea ref=${field} rows="1" dir="auto" aria-label=${label} placeholder=${label} value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${enter} />
-      ${onCancel && html`<button type="button" class="quiet" onClick=${onCancel}>${cancel}</button>`}
+      ${onCancel && html`<button type="button" class="quiet" onClick=${() => onCancel(text)}>${cancel}</button>`}
       ${!disabled && html`<button>${action}</button>`}
     </form>`;
 }
 
 function Question({ message, busy, onEdit }) {
   const [editing, setEditing] = useState(false);
-  if (editing) return html`<${Composer} label="Edit the message" initial=${message.content} action="Send again" cancel="Cancel" onCancel=${() => setEditing(false)} onSubmit=${(text) => (setEditing(false), onEdit(text))} />`;
+  if (editing) return html`<${Composer} label="Edit the message" initial=${message.content} action="Send again" cancel="Cancel" onCancel=${(text) => (text === message.content || confirm("Discard your changes?")) && setEditing(false)} onSubmit=${(text) => (setEditing(false), onEdit(text))} />`;
   return html`
     <div class="message user">
       <p dir="auto">${message.content}</p>
@@ -83,6 +83,7 @@ const Answer = ({ message, busy, onRetry, onRate }) => html`
     ${message.reasoning && html`<details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`}
     ${message.content ? html`<${Markdown} text=${message.content} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
     <${Failure} error=${message.error} />
+    ${message.untrusted && html`<${Untrusted} />`}
     ${message.note && html`<p class="muted note">${message.note}</p>`}
     ${!message.writing && html`
       <div class="actions">
@@ -115,8 +116,9 @@ async function complete(chat, messages, signal, show) {
   const body = { model: chat.model, messages: earlier, temperature: chat.temperature, stream: true };
   try {
     let finish;
-    for await (const { choices, error } of events(await ask("v1/chat/completions", { body, signal }))) {
+    for await (const { choices, error, uncertified } of events(await ask("v1/chat/completions", { body, signal }))) {
       if (error) throw error;
+      if (uncertified?.length) answer = { ...answer, untrusted: true };
       finish = choices[0].finish_reason;
       const { content = "", reasoning = "" } = choices[0].delta;
       show((answer = { ...answer, content: answer.content + content, ...(reasoning && { reasoning: (answer.reasoning ?? "") + reasoning }) }));
@@ -167,7 +169,7 @@ export function Chat({ me, state }) {
   }
   function onRated(result, better) {
     const { at, rating } = rated;
-    const corrected = rating === "better" && { content: better, note: `Your answer. ${result && thanks(result)}` };
+    const corrected = rating === "better" && { content: better, reasoning: "", untrusted: false, note: `Your answer. ${result && thanks(result)}` };
     if (result) change({ messages: chat.messages.map((one, place) => (place === at ? { ...one, rating, note: thanks(result), ...corrected } : one)) });
     setRated(null);
   }

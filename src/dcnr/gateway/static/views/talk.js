@@ -1,7 +1,7 @@
 // A chat with a model through the gateway's API. A model without a chat template continues a text instead.
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { ask, events } from "../live.js";
-import { Card, Empty } from "../parts.js";
+import { Card, Empty, Untrusted } from "../parts.js";
 
 const TURNS = 20;
 const TOKENS = 96;
@@ -37,10 +37,10 @@ export function Talk({ models }) {
     setAsking(stop);
     show({});
     try {
-      for await (const { choices, error } of events(await ask(path, { body, signal: stop.signal }))) {
+      for await (const { choices, error, uncertified } of events(await ask(path, { body, signal: stop.signal }))) {
         if (error) throw error;
         const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
-        show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning });
+        show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning, untrusted: turn.untrusted || uncertified?.length > 0 });
       }
     } catch (error) {
       if (stop.signal.aborted) return;
@@ -61,7 +61,7 @@ export function Talk({ models }) {
         <div class="turns" ref=${log} role="log" aria-label="Conversation" aria-busy=${Boolean(asking)} tabindex="0">
           ${turns.map((turn) => html`
             <div class=${turn.chat ? "turn chat" : "turn"}>
-              <b>${turn.text}</b>${turn.reasoning && html`<p class="muted note">${turn.reasoning}</p>`}<span class="answer">${turn.answer}</span>${turn.error && html`<p class="error">${turn.error}</p>`}
+              <b>${turn.text}</b>${turn.reasoning && html`<p class="muted note">${turn.reasoning}</p>`}<span class="answer">${turn.answer}</span>${turn.untrusted && html`<${Untrusted} />`}${turn.error && html`<p class="error">${turn.error}</p>`}
             </div>`)}
         </div>`}
       <form class="row" onSubmit=${submit}>
