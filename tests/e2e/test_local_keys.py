@@ -76,23 +76,35 @@ def test_a_separate_gateway_follows_its_network_and_opens_nothing_before_it_know
             assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
 
 
-@pytest.mark.parametrize("keyed", [True, False], ids=["new", "founded by an earlier version"])
-def test_up_tells_the_key_or_how_to_demand_one(keyed, tmp_path):
-    home, file = tmp_path / "home", tmp_path / "charter.json"
-    (home / "orchestrator").mkdir(parents=True)
-    signer = open_key(home / "orchestrator" / "key")
+def charter_file(tmp_path, *, gateway_keys):
+    """A founding charter for the orchestrator of a network whose home is ``tmp_path``."""
+    (tmp_path / "orchestrator").mkdir()
+    signer = open_key(tmp_path / "orchestrator" / "key")
     keys = (signer.key.hex(),)
-    charter = Charter(name="club", keys=keys, orchestrators=keys, gateway_keys=keyed).to_bytes()
-    assert (b"gateway_keys" in charter) == keyed
-    file.write_bytes(to_file([seal(charter, signer)]))
-    options = ("--pnodes", 1, "--listen", "127.0.0.1:0", "--pnode-ports", free_port(), "--charter", file)
-    with command(tmp_path, "up", *options, "--home", home, "--http", "127.0.0.1:0") as printed:
-        address = printed(r"dashboard is at http://(\S+)/ ")
-        assert get(address, "/v1/models")[0] == (401 if keyed else 200)
-        if keyed:
-            assert get(address, "/v1/models", printed(rf"http://{address}/#key=(\S+)"))[0] == 200
-            return
-        advice = printed(r"warning: .* needs no key.* add (--api-key-file \S+)").split()
-    with command(tmp_path, "up", *options, "--home", home, "--http", "127.0.0.1:0", *advice) as printed:
+    charter = Charter(name="club", keys=keys, orchestrators=keys, gateway_keys=gateway_keys).to_bytes()
+    assert (b"gateway_keys" in charter) == gateway_keys
+    (tmp_path / "charter.json").write_bytes(to_file([seal(charter, signer)]))
+    return tmp_path / "charter.json"
+
+
+def test_a_community_of_an_earlier_version_needs_no_key_and_is_told_how_to_demand_one(tmp_path):
+    with LocalNetwork(tmp_path, 0, charter=charter_file(tmp_path, gateway_keys=False)) as local:
+        gateway = ("gateway", "--listen", "127.0.0.1:0", "--network", local.address)
+        with command(tmp_path, *gateway) as printed:
+            assert get(printed(r"dashboard is at http://(\S+)/ "), "/v1/models", "unused")[0] == 200
+            advice = printed(r"warning: .* needs no key.* add (--api-key-file \S+)").split()
+        with command(tmp_path, *gateway, *advice) as printed:
+            address, key = printed(r"dashboard is at http://(\S+)/ "), printed(r"API key for .*:  (\S+)")
+            assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("opted_in", [False, True], ids=["new community", "--api-key-file"])
+def test_up_tells_the_key(opted_in, tmp_path):
+    options = ["--pnodes", 1, "--listen", "127.0.0.1:0", "--pnode-ports", free_port(), "--http", "127.0.0.1:0"]
+    options += (
+        ["--api-key-file", tmp_path / "keys"] if opted_in else ["--charter", charter_file(tmp_path, gateway_keys=True)]
+    )
+    with command(tmp_path, "up", *options, "--home", tmp_path) as printed:
         address, key = printed(r"dashboard is at http://(\S+)/ "), printed(r"API key for .*:  (\S+)")
         assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
