@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,20 +19,27 @@ from dcnr.cli.main import app
 from dcnr.client.connect import AsyncClient
 from dcnr.data.text import byte_tokenizer
 from dcnr.inference.constraints.matcher import constraints_feature
-from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
-from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.responses import ANSWER, ResponseReceipt
+from dcnr.trust.responses import ResponseReceipt
+from tests.e2e.processes import Processes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
+from tests.waiting import until
 
 SHORT = with_context(analyse(MODEL), 32).definition
 REPORTS = 100
 """One of ten is audited."""
+
+
+async def signed(net: AsyncClient, replica: m.Replica, question: m.Ask) -> m.Signed:
+    """Asks a replica directly, so that no client reports the receipt yet."""
+    async with aclosing(net.data.answer(replica.addresses, replace(question, token=replica.token))) as parts:
+        (receipt,) = [part async for part in parts][-1].receipt
+    return receipt
 
 
 async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
@@ -55,8 +62,16 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
     served: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
-    with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: ""}) as local:
-        trusted, honest, liar = (child.peer for child in local.pnodes)
+    local = LocalNetwork(tmp_path / "network", 2, 1, community=True, untrusted={1: "", 2: "responses"})
+    with local, ExitStack() as stack:
+        trusted, honest = (child.peer for child in local.pnodes)
+        if served == "words":
+            stack.callback((volunteer := Processes(tmp_path)).end)
+            made = await asyncio.to_thread(CliRunner().invoke, app, ["invite", "--json", "--network", local.address])
+            options = ("--listen", "127.0.0.1:0", "--threads", "1", "--no-low-priority", "--misbehave", "responses")
+            liar = volunteer.start("liar", "join", json.loads(made.stdout)["invite"], *options).peer
+        else:
+            liar = local.start_pnode().peer
         async with dcnr.AsyncClient(local.address) as net:
             for peer in (trusted, liar):
                 await net.drain(peer)
@@ -90,17 +105,21 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
                         feature=constraints_feature(),
                     )
                     question = replace(question, min_tokens=0, constraint=constraint)
-                async with aclosing(net.data.answer(replica.addresses, question)) as parts:
-                    (receipt,) = [part async for part in parts][-1].receipt
+                receipt = await signed(net, replica, question)
                 for peer in (trusted, liar):
                     await net.drain(peer, on=False)
                 found = await audited(net, receipt)
                 assert (found["result"], found["auditors"]) == ("passed", [trusted])
 
                 truth = ResponseReceipt.from_bytes(receipt.body)
-                lie = replace(truth, peer=liar, tokens=(*truth.tokens[:3], truth.tokens[3] + 1, *truth.tokens[4:]))
-                key = open_key(local.home / "pnode-2" / "key")
-                found = await audited(net, sign(key, ANSWER, lie.to_bytes()))
+                for peer in (trusted, honest):
+                    await net.drain(peer)
+                await asyncio.to_thread(until, lambda: [one.peer for one in answers._replicas.ready] == [liar])
+                receipt = await signed(net, answers._replicas.ready[0], question)
+                lie = ResponseReceipt.from_bytes(receipt.body)
+                for peer in (trusted, honest):
+                    await net.drain(peer, on=False)
+                found = await audited(net, receipt)
                 assert (found["result"], found["peer"], found["auditors"]) == ("failed", liar, [trusted, honest])
             (reason,) = [node.quarantine for node in await net.nodes() if node.quarantine]
             assert reason.startswith("its response to an inference request was wrong")
@@ -108,4 +127,4 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
             check = ["trust", "check", found["evidence"][:12], "--network", local.address]
             checked = await asyncio.to_thread(CliRunner().invoke, app, check)
             assert "PROVEN WRONG" in checked.output, checked.output
-            assert f"token 4 is {lie.tokens[3]}, expected {truth.tokens[3]}" in checked.output
+            assert f"token 1 is {lie.tokens[0]}, expected {truth.tokens[0]}" in checked.output

@@ -52,7 +52,7 @@ def lying(kind: str, seed: int, redundancy: int = 1) -> Callable[[Scenario], Sce
     return change
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in ("zero", "stale", "colluding")])
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in ("zero", "stale", "colluding", "responses")])
 def test_one_liar_changes_no_bit_of_a_session_with_twins(kind: str) -> None:
     outcome = run_seed(48, change=lying(kind, 48, redundancy=2))
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)

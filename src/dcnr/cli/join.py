@@ -17,6 +17,7 @@ import typer
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import has_packages, is_local
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
+from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import (
     MACHINE_NAME,
     PORTABLE,
@@ -60,7 +61,7 @@ def _home(given: Path | None) -> Path:
 @headings(
     {
         "Resources": "memory threads device gpu_memory cache_limit up down portable low_priority",
-        "This machine": "name http metrics keep_awake defaults home",
+        "This machine": "name http metrics keep_awake misbehave defaults home",
         "Connections": "lan listen relay http_proxy",
         "Group of machines": "lead group",
     }
@@ -122,6 +123,7 @@ def join(
         ),
     ] = None,
     metrics: MetricsOption = None,
+    misbehave: MisbehaveOption = None,
     defaults: Annotated[
         bool,
         typer.Option(
@@ -150,6 +152,7 @@ def join(
             f"this machine already takes part: process {process} is its PNode, with home {folder}. `dcnr pause` pauses it, "
             "`dcnr leave` ends it, and --home with another folder starts a second one"
         )
+    kinds = parse_misbehaviors(misbehave)
     if lan and invite:
         raise UsageError("--lan finds a community by itself: leave out the invite")
     if group and (lan or invite):
@@ -193,12 +196,15 @@ def join(
         "lead": parse_listen(chosen["lead"], "--lead") if "lead" in chosen else "",
     }
     page_at = _page_address(chosen["http"]) if "http" in chosen else ""
-    restart_with = "join", f"--home={folder}"  # The home has the rest, and an invite may have come from standard input.
+    # The home has the other options, and an invite may have come from standard input.
+    restart_with = "join", f"--home={folder}", *(f"--misbehave={kind}" for kind in kinds)
     if "group" in chosen:
         if http:
             raise UsageError("a group machine has no dashboard: use --http at its leader")
         if metrics:
             raise UsageError("a group machine has no metrics: use --metrics at its leader")
+        if kinds:
+            raise UsageError("a group machine cannot misbehave on its own: use --misbehave at its leader")
         secret, leader = parse_group(chosen["group"], options["lead"])
         settings.save(folder, chosen)
         run_member(
@@ -225,7 +231,7 @@ def join(
         if option in given and chosen.get(option) == value and value
     ]:
         say(f"as before: {' '.join(again)}. Other values replace these, and --defaults forgets them")
-    with _page(page_at, folder) if page_at else nullcontext() as page:
+    with _page(page_at, restart_with) if page_at else nullcontext() as page:
         run_pnode(
             bootstrap=(),
             invite=target,
@@ -237,6 +243,7 @@ def join(
             tell=_tell,
             tell_group=_tell,
             page=page,
+            misbehave=kinds,
             metrics=open_metrics(chosen.get("metrics"), folder),
             restart_with=restart_with,
         )
@@ -283,7 +290,7 @@ def _page_address(text: str) -> str:
 
 
 @contextmanager
-def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
+def _page(address: str, restart_with: tuple[str, ...]) -> Iterator[DashboardOptions]:
     """Opens the socket of the volunteer's dashboard. Raises :class:`~dcnr.errors.AddressInUse`."""
     from dcnr.roles.volunteer import DashboardOptions
     from dcnr.roles.web import address_of, listening
@@ -294,10 +301,9 @@ def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
         say(f"this machine's dashboard is at http://{http_at}/")
 
         def restart(threads: int) -> None:
-            options = {"home": folder, "threads": threads, "http": http_at}
             sys.stdout.flush()
-            arguments = (f"--{name}={value}" for name, value in options.items())
-            os.execve(sys.executable, [sys.executable, "-P", "-m", "dcnr.cli.main", "join", *arguments], variables)
+            arguments = *restart_with, f"--threads={threads}", f"--http={http_at}"
+            os.execve(sys.executable, [sys.executable, "-P", "-m", "dcnr.cli.main", *arguments], variables)
 
         yield DashboardOptions(listener=listener, restart=restart)
 

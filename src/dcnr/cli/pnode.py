@@ -12,6 +12,7 @@ import typer
 from dcnr.cli.connection import state_folder
 from dcnr.cli.flags import headings
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
+from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import (
     MACHINE_NAME,
     ORCHESTRATOR,
@@ -41,7 +42,6 @@ from dcnr.cli.show.output import command, say
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
-from dcnr.pnode.audit.misbehavior_names import TEXTS
 
 
 @headings(
@@ -113,22 +113,14 @@ def pnode(
             "through an orchestrator.",
         ),
     ] = None,
-    misbehave: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="KIND",
-            help=f"Only on a test network: give wrong results on purpose. One of {', '.join(TEXTS)}. Can be repeated.",
-        ),
-    ] = None,
+    misbehave: MisbehaveOption = None,
     lead: LeadOption = None,
     group: GroupOption = None,
     metrics: MetricsOption = None,
     metrics_key_file: MetricsKeyFileOption = None,
 ) -> None:
     """Run a PNode, which offers this machine to a network."""
-    for kind in misbehave or ():
-        if kind not in TEXTS:
-            raise UsageError(f"--misbehave {kind}: expected one of {', '.join(TEXTS)}")
+    kinds = parse_misbehaviors(misbehave)
     given, gpu = parse_memory(memory), parse_gpu(device, gpu_memory)
     if group:
         from dcnr.roles.group import run_member
@@ -184,7 +176,7 @@ def pnode(
         upload_bytes_per_s=limit,
         cache_limit_bytes=parse_cache_limit(cache_limit),
         data_from=parse_hosts(data_from),
-        misbehave=misbehave or (),
+        misbehave=kinds,
         store=store,
         lead=parse_listen(lead, "--lead") if lead else "",
         tell_group=say,

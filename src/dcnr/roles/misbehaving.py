@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -14,14 +14,16 @@ from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.inference.processes import ServingProcesses
 from dcnr.machine import TensorRef
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
 from dcnr.pnode.data_parallel.tasks import Microbatch
-from dcnr.protocol.messages import ListNodes, NodeList, RowsRef
+from dcnr.protocol.messages import Ask, ListNodes, NodeList, RowsRef
 from dcnr.runtime.ports import Content, Executor, ObjectTransfer, TensorTable
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.generated.messages_pb2 import Answered
 
 logger = logging.getLogger(__name__)
 
@@ -87,6 +89,25 @@ class Liar:
                 for node in listing.nodes
             )
         return False
+
+
+class LyingServingProcesses(ServingProcesses):
+    """Fault injection: serving processes whose responses have wrong tokens, but end where the true ones do. Their audits are honest."""
+
+    async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
+        vocabulary = self._ready(ask.serving).vocabulary
+
+        def falsified(token: int) -> int:
+            others = ((token + distance) % vocabulary for distance in range(1, vocabulary))
+            return token if token in ask.stop else next((other for other in others if other not in ask.stop), token)
+
+        async with contextlib.aclosing(super().ask(ask, data)) as chunks:
+            async for chunk in chunks:
+                answered = Answered.FromString(chunk)
+                answered.tokens[:] = [falsified(token) for token in answered.tokens]
+                for scored, token in zip(answered.logprobs, answered.tokens, strict=False):
+                    scored.token = token
+                yield answered.SerializeToString()
 
 
 class Mislabelling:

@@ -31,7 +31,7 @@ from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.audit.misbehaving import announced
-from dcnr.pnode.audit.misbehavior_names import WITHHELD
+from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.pnode.data_parallel import tasks as model_tasks
 from dcnr.pnode.fence import FENCE
@@ -210,7 +210,12 @@ class PNodeProcess:
         # A new program, because the fork servers have loaded torch.
         start = partial(FORK_SERVERS.popen, *program, None)
         signing = None if self.member is None else partial(sign, self.folder.key)
-        return ServingProcesses(self.folder, LIMITS, self.throttle.tracked(start), self.worker.yield_processor, signing)
+        kind = ServingProcesses
+        if RESPONSES in self.options.misbehave:
+            from dcnr.roles.misbehaving import LyingServingProcesses
+
+            kind = LyingServingProcesses
+        return kind(self.folder, LIMITS, self.throttle.tracked(start), self.worker.yield_processor, signing)
 
     def _pack(self, task: Any) -> bytes:
         """Serializes a task for a data-parallel worker process."""

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, NOISE, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, NOISE, RESPONSES, TIMED, WITHHELD
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Task, Update
 from dcnr.protocol.messages import Capabilities
 
@@ -44,7 +44,7 @@ class Tampering(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MisbehaviorSpec:
-    """Definition of a misbehavior: how it falsifies results, and of which task types. Both are empty for lies that are not results."""
+    """Definition of a misbehavior: how it falsifies results, and of which task types. Both are empty for other lies."""
 
     change: Tampering | None = None
     tasks: tuple[type[Task], ...] = ()
@@ -66,6 +66,7 @@ KINDS: Mapping[str, MisbehaviorSpec] = {
     BOASTING: MisbehaviorSpec(),
     TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
     "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
+    RESPONSES: MisbehaviorSpec(),
 }
 """The ways in which a test PNode can cheat, by name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` describes each."""
 
@@ -89,7 +90,7 @@ class Misbehaviour:
         self._careful_steps = CAREFUL_STEPS
 
     def lie(self, task: Task) -> Lie | None:
-        """Returns how a cheating PNode falsifies the result of a task; ``None`` = not at all. Inference is always honest."""
+        """Returns how a cheating PNode falsifies the result of a task; ``None`` = not at all. Forward passes outside training are honest."""
         kind = KINDS[self.kind]
         self._watch(task)
         if kind.change is None or not isinstance(task, kind.tasks) or (isinstance(task, Forward) and not task.training):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 NAN, NOISE, WITHHELD, MISLABELLED, BOASTING, TIMED = "nan", "noise", "withheld", "mislabelled", "boasting", "timed"
+RESPONSES = "responses"
 
 TEXTS: Mapping[str, str] = {
     "zero": "sends zeros in place of activations and gradients",
@@ -22,5 +23,6 @@ TEXTS: Mapping[str, str] = {
     TIMED: "does the same as `scaled`, but not in the two steps after a peer snapshot or checkpoint, and not while other PNodes are idle and "
     "could audit it",
     "colluding": "adds the same noise as all others of this kind, and so confirms their results when it audits them",
+    RESPONSES: "replaces the tokens of its responses to inference requests with others, and signs those",
 }
 """Description of each misbehavior, by its name in `dcnr pnode --misbehave`. docs/guides/fault-injection.md has the same texts."""
