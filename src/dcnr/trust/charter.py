@@ -100,7 +100,7 @@ class Charter:
     vote: bool = False
     """Whether a release must win a vote to become the current one."""
     gateway_keys: bool = False
-    """Whether gateways need an API key on loopback too. Only the first version counts, because older programs drop the field from later ones."""
+    """Whether gateways need an API key on loopback too. It is set at the founding, and gateways read it from the first version."""
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
