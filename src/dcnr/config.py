@@ -387,6 +387,10 @@ class Limits:
     """CPU time in which a PNode must compile a grammar. It may be much slower than the gateway that has accepted it."""
     mask_cpu_s: float = 0.01
     """Average CPU time that a token mask may take if a decode step is shorter, beyond ``grammar_cpu_s`` in all. Usual ones take 0.1 ms."""
+    parser_least_bytes: int = 32 << 20
+    """Memory for a replica's grammars and their parsers within ``serving_overhead_bytes``. A usual one takes up to a few MB."""
+    parser_extra_bytes: int = 256 << 20
+    """Most memory that a replica reserves for them in addition. A long string with ``maxLength`` takes 50 MB."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
     stream_interval_s: float = 0.05

@@ -550,6 +550,8 @@ class Serve(Effect):
     """Index of this PNode's pipeline stage, if the model is split over several PNodes."""
     context: int = 0
     """Longest sequence that is accepted, in tokens; 0 = as the model and the KV cache allow."""
+    parser_bytes: int = 0
+    """Memory for the parsers of grammars, beyond the least that every replica has."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,17 +2,21 @@
 
 import asyncio
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
+from dcnr.compute.environment import return_freed_memory
 from dcnr.config import LIMITS
-from dcnr.errors import UsageError
+from dcnr.errors import NoCapacity, UsageError
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.constraints import matcher
+from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.inference.constraints.sandbox import GrammarSandbox
@@ -213,6 +217,29 @@ def test_a_grammar_with_costly_masks_is_ended(monkeypatch):
     assert (len(tokens), failures) == (10, {0: "the grammar is too complex: it takes more than 10 ms per token"})
 
 
+def test_the_grammar_that_fills_the_memory_is_ended_and_no_other():
+    long = asking({"type": "string", "minLength": 100_000, "maxLength": 200_000})
+    usual = asking({"type": "string"})
+    return_freed_memory()
+    with ThreadPoolExecutor(1) as compiler:
+        cache = GrammarCache(compiler, 4 << 20)
+
+        def compiled(ask):
+            return cache.get(ask.constraint.grammar, lambda: Grammar(VOCABULARY, ask.constraint.grammar)).result()
+
+        def write(completion, characters):
+            for token in b'"' * 2 + b"a" * characters:
+                completion.next_mask(token)
+                cache.limit_memory()
+
+        small, large = compiled(usual), compiled(long)
+        assert compiled(long) is large
+        with pytest.raises(UsageError, match="needs more memory"):
+            write(GrammarMatcher(large, long), 50_000)
+        write(GrammarMatcher(small, usual), 100)
+        write(GrammarMatcher(compiled(long), long), 10)
+
+
 def nested(depth):
     return {"type": "array", "items": nested(depth - 1)} if depth else {}
 
@@ -270,14 +297,14 @@ async def test_a_schema_is_refused_with_the_place(case):
 
 
 async def test_a_costly_schema_keeps_no_other_waiting():
-    sandbox = GrammarSandbox(replace(LIMITS, request_timeout_s=600.0), 2.0)
+    sandbox, others = GrammarSandbox(replace(LIMITS, request_timeout_s=600.0), 1.0), set(psutil.Process().children())
     slow = {f"schema {number}": exponential(8) for number in range(1000)}
     costly = [asyncio.create_task(sandbox.check(f"{number}", "format", slow)) for number in range(8)]
     await asyncio.sleep(0)
     await checked(sandbox, LIST)
-    assert sum(task.done() for task in costly) < 4, "in one queue, five would have ended before"
-    for task in costly:
-        task.cancel()
-    await asyncio.gather(*costly, return_exceptions=True)
+    assert not any(task.done() and isinstance(task.exception(), UsageError) for task in costly)
+    errors = await asyncio.gather(*costly, return_exceptions=True)
+    assert sum(isinstance(error, NoCapacity) for error in errors) >= 4, "those beyond the queue are turned away"
+    assert not set(psutil.Process().children()) - others
     with pytest.raises(UsageError, match=r"schema \d+: it is too complex.* 0.2 s"):
         await GrammarSandbox(LIMITS, 0.2).check("", "format", slow)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dcnr.config import LIMITS
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
 from dcnr.model.graph import canonical_json
@@ -44,7 +45,8 @@ def test_a_model_is_loaded_served_and_ended(lab):
     assert (serve.model, serve.peer) == (MODEL, ORCHESTRATOR)
     assert lab.take(Permit) == [Permit(serving="one", tokens=("first",))]
     reserved = states(lab)["one"].reserved_bytes
-    assert serve.cache_bytes < reserved < 1 << 30
+    assert LIMITS.serving_overhead_bytes + serve.cache_bytes + serve.parser_bytes < reserved < 1 << 30
+    assert serve.parser_bytes > 64 << 20
     assert lab.heartbeat().memory_free_bytes == (1 << 30) - reserved
     lab.do(READY)
     assert sentence(lab.machine.activity(), None, "") == "ready for inference requests to 'tiny' (29 tokens/s)"

@@ -144,6 +144,7 @@ def asks():
 async def test_a_process_answers_is_killed_and_starts_again(home, start):
     store = Store()
     effect = Serve(model=model_of(store), peer=PeerId("o"), cache_bytes=8 << 20)
+    effect = replace(effect, parser_bytes=(4 << 20) - LIMITS.parser_least_bytes)  # 4 MiB in all.
     yielded, served = [], Served()
     servings = ServingProcesses(home, LIMITS, start, yielded.append, partial(sign, home.key))
     serving = asyncio.create_task(servings.serve(effect, store, Links(), served.post))
@@ -192,6 +193,7 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     for changes, reason in (
         ({"grammar": "start: x"}, "unknown name"),
         ({"grammar": 'start: "1z"'}, "no text matches it"),
+        ({"grammar": "start: " + " | ".join(f'"{n:020}"' for n in range(6000)).join("()")}, "needs more memory"),
         ({"tokenizer": "0" * 64}, "another tokenizer"),
         ({"feature": "llguidance-0"}, "needs 'llguidance-0'"),
     ):

@@ -13,11 +13,13 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from queue import Empty
 from typing import Any, NamedTuple
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
+from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import KV_SLOTS, Batch, ModelRunner
@@ -77,7 +79,8 @@ def run_later_stage(runner: ModelRunner, pipes: Pipes) -> None:
 class EngineLoop:
     """The loop of the process that receives the requests: it has the whole model, or the first pipeline stage."""
 
-    def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec) -> None:
+    def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec, parser_bytes: int = 0) -> None:
+        """``parser_bytes``: the memory that is reserved for grammars beyond ``parser_least_bytes``."""
         self._runner, self._pipes, self._codec = runner, pipes, codec
         kv_tokens, slots, context = runner.kv_tokens // runner.stages, KV_SLOTS // runner.stages, runner.decoder.context
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
@@ -105,8 +108,7 @@ class EngineLoop:
         """Ids of the open requests that are audits: they sample the tokens of another PNode's response again, for comparison."""
         self._compiler = ThreadPoolExecutor(_COMPILER_THREADS, "grammars")
         self._vocabulary: Future[Vocabulary] = Future()
-        self._grammars: dict[str, Future[Grammar]] = {}
-        """The grammars of recent requests by their text, the least recently used first."""
+        self._grammars = GrammarCache(self._compiler, LIMITS.parser_least_bytes + parser_bytes)
         self._compiling: dict[int, tuple[Ask, int, Future[Grammar]]] = {}
         """The requests that wait for their grammars, each with the number of tokens that it resamples."""
 
@@ -158,6 +160,7 @@ class EngineLoop:
         elif kind == frames.TOKENIZER:
             self._vocabulary = self._compiler.submit(self._codec.vocabulary, data, self._runner.vocabulary)
         elif kind == frames.COMPILED:
+            self._grammars.limit_memory()
             if id in self._compiling:  # Otherwise it was aborted.
                 ask, resample, grammar = self._compiling.pop(id)
                 try:
@@ -174,18 +177,16 @@ class EngineLoop:
     def _accept(self, id: int, ask: Ask, resample: int) -> None:
         self._sent_at[id] = time.monotonic()
         if text := ask.constraint and ask.constraint.grammar:
-            grammar = self._grammars[text] = self._grammars.pop(text) if text in self._grammars else self._compile(text)
-            if len(self._grammars) > LIMITS.max_num_seqs:
-                del self._grammars[next(iter(self._grammars))]
+            grammar = self._grammars.get(text, partial(self._compile, text))
             self._compiling[id] = ask, resample, grammar
             grammar.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
         else:
             self._add(id, ask, resample, None)
 
-    def _compile(self, text: str) -> Future[Grammar]:
+    def _compile(self, text: str) -> Grammar:
         # On a slow machine, or with a large model, a mask may take as long as a decode step.
         mask_cpu_s = max(LIMITS.mask_cpu_s, 1 / (self._decode_per_s or math.inf))
-        return self._compiler.submit(lambda: Grammar(self._vocabulary.result(), text, mask_cpu_s))
+        return Grammar(self._vocabulary.result(), text, mask_cpu_s)
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
         engine = min(self._engines, key=lambda engine: len(engine.requests))
@@ -211,6 +212,7 @@ class EngineLoop:
             self._pipes.send(frames.PART, 1, pack_batch(index, batch, values))
         while engine.failures:
             self._refuse(*engine.failures.popitem())
+        self._grammars.limit_memory()
 
     def _send(self, outputs: Outputs) -> None:
         """Takes a step's chunks. A request's first and last tokens are sent at once, and those between them together at intervals."""

@@ -209,6 +209,7 @@ class ServingProcesses:
                 "precision": model.precision,
                 "vocabulary": model.vocabulary,
                 "cache_bytes": effect.cache_bytes,
+                "parser_bytes": effect.parser_bytes,
                 "parts": [part.vnodes for part in model.parts],
                 "part": effect.part,
                 "positions": model.positions,

@@ -95,7 +95,7 @@ def _serve(pipes: Pipes) -> None:
     if runner.stage:
         run_later_stage(runner, pipes)
     else:
-        EngineLoop(runner, pipes, codec).run()
+        EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0)).run()
 
 
 def chosen_backend(precision: str, threads: int) -> Backend:

@@ -1,13 +1,15 @@
 """A sandbox process that compiles a grammar and its JSON schemas, because llguidance can compute for ever, fill the memory or crash.
 
-``python -m dcnr.inference.constraints.compilation CPU_S MEMORY_BYTES``. The input is a JSON object with ``grammar``, and ``schemas`` by
-their fields in the request. Each line of the output is ``[field, path, reason]``: what is refused if the process ends before the next one.
+``python -m dcnr.inference.constraints.compilation MEMORY_BYTES``. Each line of the input is CPU_S and a JSON object with ``grammar``, and
+``schemas`` by their fields in the request. A fork answers it with lines ``[field, path, reason]``: what is refused if it ends before the
+next one. Then follows a line with ``ended`` and its exit code.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import os
 import resource
 import signal
 import sys
@@ -66,21 +68,29 @@ def _culprit(schema: Schema, error: str) -> Path:
     return paths[bisect_left(range(len(paths) - 1), True, key=fails)]
 
 
-def main(cpu_s: float, memory_bytes: int) -> None:
+def _answer(line: bytes) -> None:
+    seconds, _, text = line.partition(b" ")
+    request, cpu_s = json.loads(text), float(seconds)
+    signal.setitimer(signal.ITIMER_PROF, cpu_s)  # It counts CPU time, so a busy machine does not matter.
+    for verdict in verdicts(request["grammar"], request["schemas"], cpu_s):
+        sys.stdout.write(json.dumps(verdict) + "\n")
+        sys.stdout.flush()
+
+
+def main(memory_bytes: int) -> None:
     with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
         resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    request = json.load(sys.stdin.buffer)
-    signal.setitimer(signal.ITIMER_PROF, cpu_s)  # It counts CPU time, so a busy machine does not matter.
-
-    def write() -> None:
-        for verdict in verdicts(request["grammar"], request["schemas"], cpu_s):
-            sys.stdout.write(json.dumps(verdict) + "\n")
-            sys.stdout.flush()
-
     threading.stack_size(_STACK_BYTES)
-    threading.Thread(target=write).start()
+    for line in sys.stdin.buffer:
+        if not (child := os.fork()):  # noqa: TID251 - This process never uses gRPC.
+            thread = threading.Thread(target=_answer, args=(line,))
+            thread.start()
+            thread.join()
+            os._exit(0)
+        sys.stdout.write(f"\nended {os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])}\n")
+        sys.stdout.flush()
 
 
 if __name__ == "__main__":
-    main(float(sys.argv[1]), int(sys.argv[2]))
+    main(int(sys.argv[1]))

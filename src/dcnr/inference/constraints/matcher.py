@@ -9,10 +9,12 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Sequence
-from functools import cache, cached_property
+from functools import cache
 from importlib import metadata
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
+import psutil
 from llguidance import LLMatcher, LLParserLimits, LLTokenizer
 
 from dcnr.config import LIMITS
@@ -25,6 +27,8 @@ _PARSER_LIMITS = LLParserLimits(max_grammar_size=100_000, verbose_errors=False)
 """llguidance's limits, which bound a grammar's memory and the work for one mask. They count operations, not time."""
 _TOKEN_BYTES_MOST = 1000
 """Longer tokens are never allowed, because llguidance's trie cannot hold them."""
+_GROWTH_BYTES_PER_S = 2e9
+"""Most memory that a thread fills in a second of CPU time. Further growth of the process is that of other threads."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
 
 
@@ -71,17 +75,55 @@ class _TokenTable:
 
 
 class Grammar:
-    """A compiled grammar. All its completions share it, and its budget of CPU time, for which their batch waits."""
+    """A compiled grammar and the parsers of its completions. They share a budget of CPU time, for which their batch waits."""
 
     def __init__(self, vocabulary: Vocabulary, text: str, mask_cpu_s: float = LIMITS.mask_cpu_s) -> None:
         """``mask_cpu_s``: the average time that a token mask may take."""
-        self.size = vocabulary.size
-        self.start = LLMatcher(vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS)
+        self.size, self._process = vocabulary.size, psutil.Process()
         self._mask_cpu_s, self._left_s = mask_cpu_s, LIMITS.grammar_cpu_s
+        self.resident_bytes = 0
+        """How much the process has grown while it worked on this grammar. llguidance does not report its memory."""
+        self.failed = False
+        """Whether a completion has failed. If the lexer has reached a limit, all later ones would, too."""
+        before = self.usage()
+        self._start: LLMatcher | None = LLMatcher(
+            vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS
+        )
+        self._parsers = WeakKeyDictionary[object, LLMatcher]()
+        self._charge_memory(before)
+        self.compiled_bytes = self.resident_bytes
 
-    def charge(self, cpu_s: float, *, mask: bool) -> None:
-        """Takes the time of some work from the budget, to which each ``mask`` adds. Raises :class:`UsageError` if that is used up."""
-        left_s = self._left_s - cpu_s + (self._mask_cpu_s if mask else 0.0)
+    def parser(self, completion: object) -> LLMatcher:
+        """A completion's parser. It is made for the first mask, so that a waiting request takes no memory. Raises :class:`UsageError`
+        after :meth:`release`."""
+        if self._start is None:
+            raise UsageError(
+                "the grammar needs more memory than the replica has left for it: remove large bounds such as maxLength from the "
+                "schema, or send fewer such requests at once"
+            )
+        if completion not in self._parsers:
+            self._parsers[completion] = self._start.deep_copy()
+        return self._parsers[completion]
+
+    def release(self) -> None:
+        """Frees the grammar's memory, which ends its completions."""
+        self._start, self.resident_bytes, self.failed = None, 0, True
+        self._parsers.clear()
+
+    def usage(self) -> tuple[float, int]:
+        """The CPU time of this thread, and the resident bytes of the process."""
+        return time.thread_time(), self._process.memory_info().rss
+
+    def _charge_memory(self, before: tuple[float, int]) -> float:
+        """Adds the growth since the :meth:`usage` ``before``, and returns the CPU time."""
+        cpu_s, grown_bytes = (now - then for now, then in zip(self.usage(), before, strict=True))
+        self.resident_bytes = max(0, self.resident_bytes + int(min(grown_bytes, cpu_s * _GROWTH_BYTES_PER_S)))
+        return cpu_s
+
+    def charge(self, before: tuple[float, int], *, mask: bool) -> None:
+        """Accounts for the work since the :meth:`usage` ``before``. Its time is taken from the budget, to which each ``mask`` adds.
+        Raises :class:`UsageError` if that is used up."""
+        left_s = self._left_s - self._charge_memory(before) + (self._mask_cpu_s if mask else 0.0)
         self._left_s = min(max(left_s, 0.0), LIMITS.grammar_cpu_s)
         if left_s < 0:
             raise UsageError(
@@ -101,11 +143,6 @@ class GrammarMatcher:
         self._given = ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]
         self._mask: bytes | None = None
 
-    @cached_property
-    def _parser(self) -> LLMatcher:
-        """It is made for the first mask, so that a waiting request takes no memory."""
-        return self._grammar.start.deep_copy()
-
     def next_mask(self, previous: int) -> bytes:
         """Returns the tokens that may follow, one bit for each id, lowest bit first. Call it once for each position, in order.
 
@@ -114,25 +151,26 @@ class GrammarMatcher:
         """
         if self._mask is None:
             for token in self._given:
-                started_s = time.thread_time()
-                self._parser.consume_token(token)
-                self._grammar.charge(time.thread_time() - started_s, mask=False)
+                before = self._grammar.usage()
+                self._grammar.parser(self).consume_token(token)
+                self._grammar.charge(before, mask=False)
         elif previous in self._stop or not (
             previous < 8 * len(self._mask) and self._mask[previous >> 3] >> (previous & 7) & 1
         ):
             self._mask = b""
             return b""
-        started_s = time.thread_time()
+        before, parser = self._grammar.usage(), self._grammar.parser(self)
         if self._mask is not None:
-            self._parser.consume_token(previous)
-        mask, complete = bytearray(self._parser.compute_bitmask()), self._parser.is_accepting()
-        self._grammar.charge(time.thread_time() - started_s, mask=True)
+            parser.consume_token(previous)
+        mask, complete = bytearray(parser.compute_bitmask()), parser.is_accepting()
+        self._grammar.charge(before, mask=True)
         for token in (self._grammar.size, *self._stop):
             mask[token >> 3] &= ~(1 << (token & 7))
         for token in self._stop if complete else ():
             mask[token >> 3] |= 1 << (token & 7)
-        if self._parser.is_error() or mask.count(0) == len(mask):
-            reason = _reason(self._parser.get_error()) or "the model has no token that the grammar allows next"
+        if parser.is_error() or mask.count(0) == len(mask):
+            self._grammar.failed = True
+            reason = _reason(parser.get_error()) or "the model has no token that the grammar allows next"
             raise UsageError(f"the completion cannot be constrained: {reason}")
         self._mask = bytes(mask)
         return self._mask

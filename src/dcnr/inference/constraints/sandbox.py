@@ -6,19 +6,26 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import os
+import re
 import signal
 import sys
-from collections.abc import Mapping
+from asyncio.subprocess import Process
+from collections.abc import Iterator, Mapping
 
 from dcnr.config import Limits
-from dcnr.errors import Unavailable
+from dcnr.errors import NoCapacity, Unavailable
 from dcnr.inference.constraints.schemas import Schema, refusal
 
-_LANES = ((4, 0.1), (1, 1.0))
-"""Numbers of processes, each with its share of the CPU time. A grammar that needs more than the first waits in the second, so that
-costly ones do not hold up the usual ones."""
+_QUICK_PROCESSES, _QUICK_SHARE = 4, 0.1
+"""Number of grammars that are compiled at once, and their share of the CPU time. One that needs more is costly, and starts again in a
+queue of its own, so that it does not hold up the usual ones."""
+_COSTLY_MOST = 2
+"""Most costly grammars in their queue, including the one that is being compiled. Further ones are turned away at once."""
 _REMEMBERED = 1024
 """Number of grammars whose verdicts are kept. Applications send the same few again and again."""
+_VERDICT = re.compile(rb'\[".*"\]\n')
+"""A line of a sandbox process that is a verdict, and not a part of an error message."""
 
 
 class GrammarSandbox:
@@ -26,12 +33,18 @@ class GrammarSandbox:
 
     def __init__(self, limits: Limits, cpu_s: float) -> None:
         self._limits, self._cpu_s = limits, cpu_s
-        self._lanes = [(asyncio.Semaphore(processes), share * cpu_s) for processes, share in _LANES]
+        self._quick, self._slow = asyncio.Semaphore(_QUICK_PROCESSES), asyncio.Lock()
+        self._open: list[bytes] = []
+        """The keys of the checks that wait or run."""
+        self._costly: list[bytes] = []
+        self._idle: list[Process] = []
+        """Processes that are kept while checks are open, because starting one takes longer than a quick check."""
         self._verdicts: dict[bytes, bytes] = {}
 
     async def check(self, grammar: str, field: str, schemas: Mapping[str, Schema]) -> None:
         """Raises :class:`~dcnr.errors.UsageError` if a Lark grammar cannot be used. The message has the place in one of its ``schemas``,
-        which are keyed by their fields in the request, or else ``field``. Raises :class:`Unavailable` if no process replies in time."""
+        which are keyed by their fields in the request, or else ``field``. Raises :class:`NoCapacity` if it is costly and others wait, and
+        :class:`Unavailable` if no process replies in time."""
         if len(grammar) > self._limits.grammar_bytes:
             reason = f"the grammar has {len(grammar):,} bytes, expected at most {self._limits.grammar_bytes:,}"
             raise refusal(field, (), reason)
@@ -40,9 +53,13 @@ class GrammarSandbox:
         if (verdict := self._verdicts.pop(key, None)) is None:
             try:
                 async with asyncio.timeout(self._limits.request_timeout_s + self._cpu_s):
-                    verdict = await self._verdict(key, request)
+                    verdict = await self._verdict(key, request, field)
             except (TimeoutError, OSError) as error:
                 raise Unavailable(f"{field} could not be compiled now: try again later") from error
+            finally:
+                if not self._open:
+                    idle, self._idle = self._idle, []
+                    await asyncio.gather(*map(_end, idle))
         self._verdicts[key] = verdict
         if len(self._verdicts) > _REMEMBERED:
             del self._verdicts[next(iter(self._verdicts))]
@@ -50,36 +67,72 @@ class GrammarSandbox:
         if reason:
             raise refusal(place or field, tuple(path), reason)
 
-    async def _verdict(self, key: bytes, request: bytes) -> bytes:
-        for slots, cpu_s in self._lanes:
-            async with slots:
-                verdict, final = (
-                    (self._verdicts[key], True) if key in self._verdicts else await self._compile(request, cpu_s)
-                )
+    async def _verdict(self, key: bytes, request: bytes, field: str) -> bytes:
+        with _listed(key, self._open):
+            async with self._quick:
+                verdict, final = await self._compile(key, request, _QUICK_SHARE * self._cpu_s)
             if final:
-                break
-        return verdict
+                return verdict
+            if len({key, *self._costly}) > _COSTLY_MOST:
+                raise NoCapacity(
+                    f"{field} is costly to compile, and other costly schemas wait: simplify it, or try again later"
+                )
+            with _listed(key, self._costly):
+                async with self._slow:
+                    self._verdicts[key] = (await self._compile(key, request, self._cpu_s))[0]
+            return self._verdicts[key]
 
-    async def _compile(self, request: bytes, cpu_s: float) -> tuple[bytes, bool]:
-        """Returns the last verdict of a new process, and whether more time would not change it."""
-        arguments = map(str, (cpu_s, self._limits.template_memory_bytes))
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "dcnr.inference.constraints.compilation", *arguments),
+    async def _compile(self, key: bytes, request: bytes, cpu_s: float) -> tuple[bytes, bool]:
+        """Returns the last verdict of a new fork, and whether more time would not change it."""
+        if key in self._verdicts:
+            return self._verdicts[key], True
+        process = self._idle.pop() if self._idle else await self._start()
+        assert process.stdin is not None
+        assert process.stdout is not None
+        verdict = message = b""
+        try:
+            process.stdin.write(b"%g %b\n" % (cpu_s, request))
+            while (line := await process.stdout.readline()) and not line.startswith(b"ended "):
+                verdict, message = (line, message) if _VERDICT.fullmatch(line) else (verdict, line.strip() or message)
+            timed_out = line == b"ended %d\n" % -signal.SIGPROF
+            if not (line and (verdict or timed_out)):
+                raise Unavailable(f"the process that compiles grammars has ended: {message.decode(errors='replace')}")
+        except BaseException:
+            await _end(process)
+            raise
+        self._idle.append(process)
+        unfinished = json.dumps(["", [], f"it could not be compiled in {cpu_s:g} s of CPU time"]).encode()
+        return verdict or unfinished, not timed_out
+
+    async def _start(self) -> Process:
+        return await asyncio.create_subprocess_exec(
+            *(
+                sys.executable,
+                "-P",
+                "-m",
+                "dcnr.inference.constraints.compilation",
+                str(self._limits.template_memory_bytes),
+            ),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
             process_group=0,  # Ctrl-C is for this process.
+            limit=2 * self._limits.grammar_bytes + (64 << 10),  # A verdict has keys of its schema.
         )
-        try:
-            output, errors = await process.communicate(request)
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-        lines, timed_out = output.split(b"\n")[:-1], process.returncode == -signal.SIGPROF
-        if timed_out and not lines:
-            return json.dumps(["", [], f"it could not be compiled in {cpu_s:g} s of CPU time"]).encode(), False
-        if not lines:
-            why = errors.decode(errors="replace").strip().rpartition("\n")[2]
-            raise Unavailable(f"the process that compiles grammars has ended with {process.returncode}: {why}")
-        return lines[-1], not timed_out
+
+
+@contextlib.contextmanager
+def _listed(key: bytes, keys: list[bytes]) -> Iterator[None]:
+    keys.append(key)
+    try:
+        yield
+    finally:
+        keys.remove(key)
+
+
+async def _end(process: Process) -> None:
+    """Ends a sandbox process and its fork."""
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a zombie.
+            os.killpg(process.pid, signal.SIGKILL)
+    await process.communicate(b"")

@@ -23,6 +23,8 @@ from dcnr.pnode.weight_cache import Need
 from dcnr.protocol import messages as m
 
 _NOT_NEEDED = "no orchestrator needs it any more"
+_PARSER_SHARE = 1 / 8
+"""Share of the memory beyond a replica's minimum that it may reserve for the parsers of grammars."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -30,6 +32,7 @@ class _LocalReplica:
     message: m.ServeModel
     reserved_bytes: int
     cache_bytes: int
+    parser_bytes: int = 0
     context: int = 0
     """Longest sequence for which the replica has memory, in tokens."""
     status: Served
@@ -167,7 +170,9 @@ class LocalReplicas:
             else:
                 model.cache_bytes = needs.cache_bytes(free)
                 model.context = longest if message.positions else needs.context(free)
-                model.reserved_bytes = needs.fixed + model.cache_bytes
+                if not message.parts or part == message.parts[0]:  # The first pipeline stage computes the token masks.
+                    model.parser_bytes = min(limits.parser_extra_bytes, int(_PARSER_SHARE * (free - least)))
+                model.reserved_bytes = needs.fixed + model.cache_bytes + model.parser_bytes
         if reason:
             model.status = Served(serving=message.serving, state="failed", reason=reason)
         else:
@@ -194,7 +199,14 @@ class LocalReplicas:
             hosts = [part.host.peer for part in model.message.parts]
             part = hosts.index(self._peer) if hosts else 0
             self._out.append(
-                Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part, context=model.context)
+                Serve(
+                    model=model.message,
+                    peer=peer,
+                    cache_bytes=model.cache_bytes,
+                    part=part,
+                    context=model.context,
+                    parser_bytes=model.parser_bytes,
+                )
             )
 
         objects = {state.sha256: state.size_bytes for state in model.message.states}
