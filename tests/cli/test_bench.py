@@ -122,7 +122,7 @@ def request(microbatches: int, **more: object) -> str:
     return json.dumps({"batch": 4, "microbatches": microbatches, "dropped": 1, "measured": 2, **more}) + "\n"
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_pipelining_trains_both_stages_with_any_number_of_microbatches(tmp_path: Path) -> None:
     (tmp_path / "requests").write_text(request(2) + request(4))
     command = [sys.executable, "-m", "tests.cli.ranks", tmp_path, *written(tmp_path, halves())]
@@ -159,7 +159,7 @@ def test_a_child_that_ends_early_is_an_error() -> None:
         ask([ends], 4, in_flight=1, last=True)
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.MonkeyPatch) -> None:
     if importlib.util.find_spec("transformers") is None:
         pytest.skip("transformers not installed: pip install -e '.[clients]'")
@@ -193,7 +193,7 @@ def test_the_heads_line_compares_both_forms(monkeypatch: pytest.MonkeyPatch) -> 
     assert written - run > 64 << 20
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_gradients_lines_compare_losses_of_the_same_seed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gradients, "MICROBATCHES", 4)
     monkeypatch.setattr(gradients, "VOCABULARY", 200)

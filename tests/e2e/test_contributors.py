@@ -95,7 +95,7 @@ def test_contributors_and_an_updater_come_and_go(local: LocalNetwork, client: Cl
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_machines_of_all_kinds_come_and_go(tmp_path: Path) -> None:
     """PNodes of a community with 1 to 3 threads. The orchestrator is lost, then a PNode that contributes, then the one that updates the
     weights, and all come back."""

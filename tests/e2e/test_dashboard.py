@@ -49,6 +49,7 @@ async def command(*arguments):
         await process.communicate()
 
 
+@pytest.mark.trial(long=True)
 async def test_the_demo_shows_its_kill_and_its_model_answers():
     async with browser() as page, command("demo", "--steps", "32") as (demo, says):
         address = await says(r"http://\S+")

@@ -63,6 +63,7 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
     assert not list(processes.store.glob("sessions/audit-*/objects/*")), "the copies of the auditor were deleted"
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(processes: Processes) -> None:
     address, invite = found_community(processes, "--test")

@@ -105,7 +105,7 @@ def test_examples_have_the_bits_of_one_process(local: LocalNetwork, small: Local
     compare_with_one_process(local, small, count, [name for name in CASES if name != LARGEST])
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_the_largest_example_has_the_bits_of_one_process(local: LocalNetwork, small: LocalNetwork) -> None:
     compare_with_one_process(local, small, 3, [LARGEST])
 
@@ -189,7 +189,7 @@ def test_digits_are_told_apart() -> None:
     assert accuracy(printed_by("digits.py")) > 95
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_convolutions_on_three_pnodes_tell_digits_apart_better() -> None:
     pytest.importorskip("sklearn")
     printed = printed_by("images.py")
@@ -205,7 +205,7 @@ def test_convolutions_on_three_pnodes_tell_digits_apart_better() -> None:
     assert accuracy(printed) > 97
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_a_sweep_plots_three_learning_rates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("matplotlib")
     monkeypatch.chdir(tmp_path)

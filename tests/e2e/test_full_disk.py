@@ -119,6 +119,7 @@ def test_a_pnode_that_cannot_keep_states_costs_checkpoints_and_no_step(
         assert "Traceback" not in stderr_of(full)
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_store_that_is_full_costs_time_and_nothing_else(tmp_path: Path, disk: Callable[[str], Path]) -> None:
     columns = text_like_columns()

@@ -73,7 +73,7 @@ def corner(folder: Path, target: Path) -> Path:
     return target
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 @pytest.mark.timeout(900)
 def test_gpt2_learns_on_machines_that_fail(tmp_path: Path) -> None:
     original = corner(published(), tmp_path / "original")

@@ -112,6 +112,7 @@ async def test_no_token_of_a_constrained_answer_changes_when_its_pnode_is_killed
     assert {item[3:] for item in items} == {"-7"}
 
 
+@pytest.mark.trial
 async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Path) -> None:
     model = with_context(analyse(MODEL), 80).definition  # The response is longer.
     whole = memory(rewritten(analyse(model), SERVING), "int8", LIMITS)

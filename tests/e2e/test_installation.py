@@ -209,7 +209,7 @@ def broken(wheel: Path, folder: Path, module: str, line: str) -> Path:
     return folder / wheel.name
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 @pytest.mark.timeout(900)
 def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, wheel: Path, source: Path) -> None:
     home = Volunteer(tmp_path)

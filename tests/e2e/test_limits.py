@@ -48,6 +48,7 @@ class Volunteer:
         until(lambda: self.club.node(self.name).computed_flops > before)
 
 
+@pytest.mark.trial(long=True)
 @pytest.mark.skipif(sys.platform != "linux", reason="it imitates the power supply of Linux")
 @pytest.mark.timeout(400)
 def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_and_traffic(processes):

@@ -93,6 +93,7 @@ def club(processes):
         yield Club(processes, stack)
 
 
+@pytest.mark.trial(long=True)
 @portable_machine
 @pytest.mark.timeout(400)
 def test_three_cpu_types_compute_the_bits_of_one_pnode_by_default(club):
@@ -119,6 +120,7 @@ def test_three_cpu_types_compute_the_bits_of_one_pnode_by_default(club):
     assert weights(run, stored) == weights(alone, stored)
 
 
+@pytest.mark.trial(long=True)
 @portable_machine
 @pytest.mark.timeout(400)
 def test_a_mixed_session_admits_every_class_and_a_gpu_and_finds_a_liar(club):
@@ -158,7 +160,7 @@ def test_a_mixed_session_admits_every_class_and_a_gpu_and_finds_a_liar(club):
 
 
 @portable_machine
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 @pytest.mark.timeout(400)
 def test_a_group_follows_the_kernels_of_its_leader(club):
     club.join("leader", NATIVE, "--lead", "127.0.0.1:0", command=["join"])

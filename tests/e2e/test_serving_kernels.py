@@ -3,6 +3,7 @@
 import signal
 
 import psutil
+import pytest
 
 import dcnr
 from dcnr.inference.serving_class import KNOWN_ANSWERS
@@ -18,6 +19,7 @@ def serving_process(pnode):
     return process
 
 
+@pytest.mark.trial
 async def test_a_response_survives_a_crash_and_continues_on_a_pnode_with_other_code(tmp_path, monkeypatch):
     monkeypatch.setenv("DCNR_KERNELS", "sse2" if "sse2" in RUNNABLE else "generic")
     with LocalNetwork(tmp_path / "network", 1, 1) as local:

@@ -68,7 +68,7 @@ def peft_losses(model, batches, network, recipe):
     return losses
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 @pytest.mark.timeout(1200)
 def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers, peft, record_property):  # noqa: F811
     openai, folder, known = _imported("openai"), published(), examples(450)
@@ -137,7 +137,7 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
     assert distance <= 1e-4
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 @pytest.mark.timeout(300)
 def test_the_benchmark_compares_speed_and_memory_with_peft(peft, monkeypatch):  # noqa: F811
     small = {"MODEL": str(published()), "THREADS": 1, "BATCH": 1, "STEPS": 3, "WORDS": {"unequal": (4, 0.6)}}

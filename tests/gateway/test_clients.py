@@ -79,6 +79,7 @@ async def test_openai_repeats_a_request_only_if_that_can_help():
         assert len(busy.asked) == 2
 
 
+@pytest.mark.trial
 async def test_litellm():
     import litellm
 
@@ -128,6 +129,7 @@ def small(tmp_path):
     return model, folder
 
 
+@pytest.mark.trial
 async def test_lm_eval_finds_the_scores_of_transformers(small, tmp_path):
     import torch
     from lm_eval import simple_evaluate
