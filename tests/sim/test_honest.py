@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
 from dcnr.devtools.bench.trust import honest_session
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.network import Network
+from dcnr.model.templates import mlp
+from dcnr.orchestrator.audit.pipeline.intervals import Intervals
+from dcnr.protocol.messages import Receipt
+from tests.sim.occasions import SECOND_US, calm, fault
 
 
 def test_a_session_finishes_after_another_orchestrator_has_taken_it_over() -> None:
@@ -11,10 +20,29 @@ def test_a_session_finishes_after_another_orchestrator_has_taken_it_over() -> No
     assert violation == ""
 
 
-def test_receipts_that_arrive_after_a_move_count() -> None:
-    """The session moves as soon as a step is stored, while a receipt for it is still on its way."""
-    _, violation = honest_session(121)
-    assert violation == ""
+def test_receipts_that_arrive_after_a_move_count(monkeypatch, results) -> None:
+    """The session moves as soon as a step is stored, while the receipts for it are held up."""
+    send, late_receipt, counted = Network.send, Intervals.late_receipt, []
+
+    def held_up(network, process, peer, message):
+        act = partial(send, network, process, peer, message)
+        network._world.after(3 * SECOND_US, act, process) if isinstance(message, Receipt) else act()
+
+    def noted(*arguments):
+        counted.append(late_receipt(*arguments))
+        return counted[-1]
+
+    def moving(plan):
+        drain = fault("drain", "step", 2, duration_us=30 * SECOND_US)
+        recipe = replace(plan.recipe, steps=6, checkpoint_every=0, eval_every=0, eval_top_k=0, columns=())
+        model = {"definition": mlp(4, [4] * 3, 4).definition(), "context": 0, "recipe": recipe}
+        return calm(plan, drain, pnodes=4, community=True, trusted=2, scatter=True, **model)
+
+    monkeypatch.setattr(Network, "send", held_up)
+    monkeypatch.setattr(Intervals, "late_receipt", noted)
+    assert run_seed(0, change=moving).violation == ""
+    assert any(counted), "no receipt came late"
+    assert results.keys() == {"passed"}
 
 
 def test_the_state_of_a_base_stays_while_a_session_returns_to_it() -> None:
