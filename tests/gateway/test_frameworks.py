@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import json
+from contextlib import asynccontextmanager
 from typing import Literal
 
 import pytest
@@ -115,17 +116,27 @@ async def test_pydantic_ai(trip, streams, monkeypatch):
     assert "2 days of rain in Oslo" in model.prompts[1]
 
 
-@pytest.mark.parametrize("streams", [False, True])
-async def test_openai_agents(trip, streams, monkeypatch):
-    from agents import Agent, RunConfig, Runner, function_tool
+@asynccontextmanager
+async def served_to_agents(model, monkeypatch):
+    """Yields the configuration of a run. The library's shared client would keep connections of an earlier test's event loop."""
+    from agents import OpenAIProvider, RunConfig
+    from openai import AsyncOpenAI
 
-    model = Scripted(script=[f"<think>Hm.</think>{call('weather', OSLO)}", OSLO])
     async with served(model) as address:
         monkeypatch.setenv("OPENAI_BASE_URL", f"{address}/v1")
+        async with AsyncOpenAI() as client:
+            yield RunConfig(model_provider=OpenAIProvider(openai_client=client), tracing_disabled=True)
+
+
+@pytest.mark.parametrize("streams", [False, True])
+async def test_openai_agents(trip, streams, monkeypatch):
+    from agents import Agent, Runner, function_tool
+
+    model = Scripted(script=[f"<think>Hm.</think>{call('weather', OSLO)}", OSLO])
+    async with served_to_agents(model, monkeypatch) as config:
         agent = Agent(
             name="planner", model="current", output_type=trip, tools=[function_tool(weather)], instructions="Be brief."
         )
-        config = RunConfig(tracing_disabled=True)
         if streams:
             result = Runner.run_streamed(agent, "Where?", run_config=config)
             assert "run_item_stream_event" in {event.type async for event in result.stream_events()}
@@ -137,15 +148,13 @@ async def test_openai_agents(trip, streams, monkeypatch):
 
 @pytest.mark.parametrize("streams", [False, True])
 async def test_openai_agents_with_a_custom_tool_and_a_namespace(trip, streams, monkeypatch):
-    from agents import Agent, CustomTool, RunConfig, Runner, ToolSearchTool, function_tool, tool_namespace
+    from agents import Agent, CustomTool, Runner, ToolSearchTool, function_tool, tool_namespace
 
     shout = CustomTool(name="shout", description="Shouts.", on_invoke_tool=lambda _, text: text.upper())
     tools = tool_namespace(name="sky", description="The sky.", tools=[function_tool(weather, defer_loading=True)])
     model = Scripted(script=[call("sky.weather", OSLO), call("shout", '{"input": "umbrella"}'), "Done."])
-    async with served(model) as address:
-        monkeypatch.setenv("OPENAI_BASE_URL", f"{address}/v1")
+    async with served_to_agents(model, monkeypatch) as config:
         agent = Agent(name="planner", model="current", tools=[shout, *tools, ToolSearchTool()])
-        config = RunConfig(tracing_disabled=True)
         if streams:
             result = Runner.run_streamed(agent, "Where?", run_config=config)
             assert [event async for event in result.stream_events()]
