@@ -87,7 +87,7 @@ def main(memory_bytes: int) -> None:
             thread = threading.Thread(target=_answer, args=(line,))
             thread.start()
             thread.join()
-            os._exit(0)
+            return
         sys.stdout.write(f"\nended {os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])}\n")
         sys.stdout.flush()
 
