@@ -194,7 +194,7 @@ class CommunityKeys:
             self._report.write_text(access)
         elif access == LocalAccess.KEYLESS:
             warn(
-                f"warning: {url} needs no key, because this community was founded before gateways did. A reverse proxy on this machine "
+                f"warning: {url} needs no key, because this community was founded before version 0.4. A reverse proxy on this machine "
                 f"would give everybody the owner's rights. To demand a key, add --api-key-file {shlex.quote(str(self._file))}"
             )
         elif keys and (
