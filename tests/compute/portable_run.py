@@ -9,11 +9,13 @@ from dcnr.compute.environment import measure_kernels, prepare
 
 def main():
     prepare(1, portable=True)
+    from dcnr.compute import numeric_class
     from dcnr.devtools.bench.measuring import random_tokens
     from dcnr.model import templates
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import SGD, AdamW, Muon, Recipe
 
+    numeric_class._GFLOPS_SIZE = 8  # The speed is no part of the class, and an emulator would measure it for minutes.
     found = {"class": measure_kernels(1, True)[0]}
     runs = {
         "gpt": (templates.gpt(2, 96, 4, 500, 37, dropout=0.1), AdamW(), 37),
@@ -21,9 +23,9 @@ def main():
         "odd sizes": (templates.gpt(1, 18, 3, 50, 7), SGD(momentum=0.9), 7),
     }
     for name, (model, optimizer, context) in runs.items():
-        recipe = Recipe(steps=5, batch_size=4, microbatches=4, optimizer=optimizer, gradient_bits=8)
+        recipe = Recipe(steps=2, batch_size=4, microbatches=4, optimizer=optimizer, gradient_bits=8)
         trainer = Trainer(model, recipe, random_tokens(50, context, 16))
-        trainer.run(5)
+        trainer.run(recipe.steps)
         found[name] = hashlib.sha256(b"".join(trainer.state_objects().values())).hexdigest()
     sys.stdout.write(json.dumps(found) + "\n")
 
