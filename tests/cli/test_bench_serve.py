@@ -40,7 +40,7 @@ def test_programs_that_are_not_installed_are_left_out(monkeypatch):
         assert [(len(speeds), min(speeds) > 0) for speeds in line["samples"].values()] == [(2, True)] * 2
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_the_gateway_takes_turns_with_the_decoder():
     model = random_model(TINY, byte_tokenizer().to_json())
     lines = list(serve.run("tiny", model, [9], ("gateway",), rounds=1))
@@ -109,7 +109,7 @@ def test_first_tokens_and_answers_beside_training_are_timed():
     assert {name: len(speeds) for name, speeds in beside["samples"].items()} == {"idle": 1, "training": 1}
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_hops_are_timed_with_a_model_on_one_two_and_three_pnodes():
     two, three = serve_latency.hops(serve_latency.divisible(), 1, tokens=4)
     assert (set(two["samples"]), set(three["samples"])) == ({"pnodes_1", "pnodes_2"}, {"pnodes_1", "pnodes_3"})
@@ -130,7 +130,7 @@ def test_memory_is_measured_in_every_process():
     assert all(min(sizes) > 1_000_000 for sizes in line["samples"].values())
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_an_answer_pauses_when_its_pnode_is_killed():
     (line,) = serve_load.pauses(serve_load.tiny(), 1)
     assert 0 < line["value"] < 60

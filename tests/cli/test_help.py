@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
@@ -78,17 +77,24 @@ def test_all_defaults_are_shown_in_one_form() -> None:
     assert "Batches per evaluation. [default: 4; with LoRA 64 examples; x>=1]" in " ".join(help_of("train").split())
 
 
-@pytest.fixture
-def environment(tmp_path: Path) -> dict[str, str]:
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """An environment whose ``dcnr`` fails if it has loaded anything that is slow or could reach a network."""
     heavy = {"grpc", "torch", "numpy", "asyncio", "dcnr.client.blocking"}
-    program = tmp_path / "dcnr"
+    program = tmp_path_factory.mktemp("program") / "dcnr"
     program.write_text(
         f"#!{sys.executable}\nimport sys\nfrom dcnr.cli.main import main\n"
         f"try:\n    main()\nfinally:\n    assert not {heavy} & set(sys.modules)\n"
     )
     program.chmod(0o755)
-    return {**os.environ, "PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
+    return {**os.environ, "PATH": f"{program.parent}{os.pathsep}{os.environ['PATH']}"}
+
+
+@pytest.fixture(scope="module")
+def bash_completion(environment: dict[str, str]) -> str:
+    done = subprocess.run(["dcnr", "completion", "bash"], env=environment, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
 
 
 @pytest.mark.skipif(shutil.which("bash") is None, reason="needs bash")
@@ -111,9 +117,9 @@ def environment(tmp_path: Path) -> dict[str, str]:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_bash_completes(line: str, expected: list[str], environment: dict[str, str]) -> None:
+def test_bash_completes(line: str, expected: list[str], environment: dict[str, str], bash_completion: str) -> None:
     script = f"""
-        eval "$(dcnr completion bash)"
+        {bash_completion}
         COMP_WORDS=(dcnr {line}) COMP_CWORD={len(line.split())}
         $(complete -p dcnr | grep -o '_dcnr[a-z_]*') dcnr
         echo "${{COMPREPLY[@]}}"
@@ -125,7 +131,7 @@ def test_bash_completes(line: str, expected: list[str], environment: dict[str, s
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
 def test_the_request_of_another_shell_is_answered(shell: str, environment: dict[str, str]) -> None:
     assert f"_DCNR_COMPLETE=complete_{shell}" in CliRunner().invoke(app, ["completion", shell]).stdout
-    environment |= {
+    environment = environment | {
         "_DCNR_COMPLETE": f"complete_{shell}",
         "_TYPER_COMPLETE_ARGS": "dcnr session sus",
         "_TYPER_COMPLETE_FISH_ACTION": "get-args",
