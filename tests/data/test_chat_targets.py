@@ -24,6 +24,7 @@ from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import PLAIN, ChatTemplates
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
+from dcnr.inference.constraints.schemas import closed
 from dcnr.inference.detokenizer import Detokenizer, decoded
 from dcnr.protocol.inference import Ask, Constraint, Sampling
 from dcnr.roles.client import TOOLKIT
@@ -101,6 +102,7 @@ def served(dataset, template, special=False):
     """Yields each trained answer as serving parses it, after checking it against the grammar of strict tools."""
     tokenizer, calls = load_tokenizer(tokenizer_data(special)), call_format(template)
     vocabulary, ends = Vocabulary(tokenizer.token_bytes(tokenizer.vocab), tokenizer.special), (256, 257, 258, 259)
+    strict = {name: closed(schema, arguments=True) for name, schema in SCHEMAS.items()}
     grammar_with = cache(lambda text: Grammar(vocabulary, text))
     for example in examples_of(dataset):
         for start, end in example.answers():
@@ -108,7 +110,7 @@ def served(dataset, template, special=False):
             assert last in ends
             assert not set(tokens) & set(ends)
             markers = reasoning_markers(template, decoded(tokenizer, example.tokens[:start]))
-            output = OutputFormat(reasoning=markers, calls=calls, tools=SCHEMAS)
+            output = OutputFormat(reasoning=markers, calls=calls, tools=strict)
             if calls:
                 constraint = Constraint(grammar=grammar_of(output, tokenizer.special), feature=constraints_feature())
                 ask = Ask(serving="", token="", prompt=tuple(tokens), given=len(tokens), max_tokens=0, sampling=Sampling(), stop=ends)  # fmt: skip

@@ -151,6 +151,7 @@ def test_other_spellings_do_not_escape_a_schema(schema, valid, invalid):
         ({"type": "integer", "minimum": -(2**63), "maximum": 2**63 - 1}, [2**62 + 1, -(2**62)], [2**63, -(2**63) - 1]),
         ({"type": "integer", "exclusiveMaximum": 2**60}, [2**60 - 500], [2**60]),
         ({"type": "string", "pattern": "b"}, ["abc"], ["ac"]),
+        ({"type": "string", "pattern": r"^[a-c&&x~~+--]+[\--/]\[~$"}, ["a&x~+,-.[~"], ["d.[~"]),
         (A | {"anyOf": [B, {"required": ["c"]}]}, [{"a": None, "b": None}, {"a": None, "c": 1}], [{"a": None}]),
     ],
 )

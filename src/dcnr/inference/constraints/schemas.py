@@ -58,6 +58,9 @@ _CONTROL = re.compile(r"[\x00-\x07\x0b\x0e-\x1f\x7f]")
 """The characters that JSON can only write with ``\\u``. llguidance would leave them out."""
 _PATTERN_PART = re.compile(r"\[\^(?:\\.|.)(?:\\.|[^\]\\])*+\]?|\\(?:[xuU]\{?[0-9a-fA-F]{1,8}|.)|.", re.DOTALL)
 """Splits a regular expression into negated classes, escapes and single characters."""
+_CLASS_OR_ESCAPE = re.compile(r"\\.|(\[\^?)((?:\\.|[^\]\\])*+)", re.DOTALL)
+_SET_OPERATOR = re.compile(r"\\.|([&~]|(?<=[^\\]-)-)", re.DOTALL)
+"""Finds the characters of a class that llguidance would read as an operator of sets, if they are doubled."""
 _INEXACT_PART = re.compile(
     rf"{_CONTROL.pattern}|^\\((?-i:[avP])|(x|u00|U0{{6}}|[xuU]\{{0*)(0[0-7bef]|1[0-9a-f]|7f))", re.IGNORECASE
 )
@@ -182,8 +185,14 @@ def _is_inexact(value: Any) -> bool:
 
 def _exact_pattern(pattern: str) -> str:
     """Adds NUL, which is never generated, to each negated character class. In a class with all control characters, llguidance allows
-    an escaped quote or backslash even if the class excludes it."""
-    parts = _PATTERN_PART.findall(pattern)
+    an escaped quote or backslash even if the class excludes it. Also escapes ``&&``, ``~~`` and ``--`` in classes, which JSON Schema
+    reads as characters."""
+
+    def literal(found: re.Match[str]) -> str:
+        members = _SET_OPERATOR.sub(lambda one: "\\" * bool(one[1]) + one[0], found[2] or "")
+        return found[1] + members if found[1] else found[0]
+
+    parts = _PATTERN_PART.findall(_CLASS_OR_ESCAPE.sub(literal, pattern))
     return "".join(r"[^\x00" + "\\" * (part[2] in "-]") + part[2:] if part.startswith("[^") else part for part in parts)
 
 
