@@ -115,3 +115,17 @@ async def test_a_stop_text_ends_only_content_unless_it_names_a_marker(answer, st
     model = Model(says=f"<think>\nSo.\n\nYes.\n</think>\n\n{answer}")
     whole = reduce(TextChunk.merged, await parts(model, stop, max_tokens=200, output=output))
     assert (whole.reasoning, whole.text, len(whole.calls), whole.finish) == (*expected, "stop")
+
+
+@pytest.mark.parametrize(
+    ("calls", "said", "expected"),
+    [
+        (CALL_FORMATS[0], call("clock", '{"a": "} \\" Observation:"}'), ("", 1)),
+        (CALL_FORMATS[-1], '{"a": 1}', ('{"a": 1}\n', 0)),
+    ],
+    ids=["call", "like a call"],
+)
+async def test_a_stop_text_after_a_call_ends_the_work(calls, said, expected):
+    model, output = Model(says=f"{said}\nObservation:{' x' * 50}"), OutputFormat(calls=calls, tools={"clock": {}})
+    whole = reduce(TextChunk.merged, await parts(model, "Observation:", max_tokens=250, output=output))
+    assert (whole.text, len(whole.calls), whole.tokens) == (*expected, len(f"{said}\nObservation:"))

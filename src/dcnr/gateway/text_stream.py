@@ -118,14 +118,18 @@ class _CompletionText:
             markers=params.output.markers,
         )
         self.parser = OutputParser(params.output)
-        self._stops = StopStrings([text for text in params.stop if text not in everywhere], params.include_stop)
+        others = [text for text in params.stop if text not in everywhere]
+        self._stops = StopStrings(others, params.include_stop)
+        # The parser holds back what follows a call. Whitespace there may lead to the next one.
+        self._stops_after_call = StopStrings([text for text in others if text.strip()], params.include_stop)
+        self._watches_calls, self._calls_stopped = bool(others), False
         self._tokens_left, self._content_stopped = params.min_tokens, False
         self.sent = 0
         """Number of decoded characters that are neither held back for a stop string nor cut off by one."""
 
     @property
     def stopped(self) -> bool:
-        return self._content_stopped or self.detokenizer.stopped
+        return self._content_stopped or self._calls_stopped or self.detokenizer.stopped
 
     def push(self, token: int) -> Parsed:
         self._tokens_left -= 1
@@ -136,6 +140,12 @@ class _CompletionText:
         return Parsed() if self._content_stopped else self._parse(self.detokenizer.finish(), last=True)
 
     def _parse(self, text: str, *, last: bool) -> Parsed:
+        if self._calls_stopped:
+            text = ""
+        elif self._watches_calls and self.parser.calling:
+            active = self._tokens_left < 0 and self.parser.after_call
+            text, self._calls_stopped = self._stops_after_call.push(text, active)
+            text += self._stops_after_call.held if last else ""
         parsed = self.parser.push(text, last=last)
         content, self._content_stopped = self._stops.push(parsed.content, active=self._tokens_left < 0)
         content += self._stops.held if last else ""

@@ -18,6 +18,7 @@ REASONING_KEYS = ("reasoning_content", "thinking")
 _SCANNER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=int)
 """Finds the end of a JSON value. It takes numbers of any size, and raises ``ValueError`` for NaN and Infinity."""
 _BEFORE_VALUE, _AFTER_VALUE = re.compile(r"\s*:\s*"), re.compile(r"\s*([,}])\s*")
+_STRING = re.compile(r'"(?:\\.|[^"\\])*+"')
 _NAMED_CALL = re.compile(rf"({NAME.pattern})(?:{re.escape(CALL_ID)}\w+)?\s*{re.escape(ARGUMENTS)}\s*")
 
 
@@ -78,6 +79,17 @@ class OutputParser:
     def reasoning(self) -> bool:
         """Whether the text so far ends within reasoning."""
         return self._state == "reasoning"
+
+    @property
+    def calling(self) -> bool:
+        """Whether the text has begun like a tool call, so that the rest is held back."""
+        return self._state == "calls"
+
+    @property
+    def after_call(self) -> bool:
+        """Whether the text so far ends behind a complete JSON object of the calls, and not within another."""
+        outside = _STRING.sub("", self._held).partition('"')[0]
+        return self.calling and outside.count("{") == outside.count("}") > 0
 
     def push(self, text: str, *, last: bool = False) -> Parsed:
         """Adds text, and returns what has become certain. ``last``: the completion ends here."""
