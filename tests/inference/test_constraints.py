@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -309,3 +310,17 @@ async def test_a_costly_schema_keeps_no_other_waiting():
     assert not set(psutil.Process().children()) - others
     with pytest.raises(UsageError, match=r"schema \d+: it is too complex.* 0.2 s"):
         await GrammarSandbox(LIMITS, 0.2).check("", "format", slow)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the page faults of a thread")
+def test_a_grammar_is_not_charged_for_what_other_threads_allocate_while_it_compiles(monkeypatch):
+    kept, real = [], matcher.LLMatcher
+
+    def beside_another_thread(*arguments, **options):
+        with ThreadPoolExecutor(1) as other:
+            kept.append(other.submit(lambda: b"x" * (64 << 20)).result())
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(matcher, "LLMatcher", beside_another_thread)
+    monkeypatch.setattr(matcher, "_GROWTH_BYTES_PER_S", 1e15)
+    assert Grammar(VOCABULARY, asking(LIST).constraint.grammar).resident_bytes < 8 << 20

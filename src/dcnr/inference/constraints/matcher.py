@@ -7,6 +7,8 @@ request, and an auditor, compute the same masks.
 from __future__ import annotations
 
 import re
+import resource
+import sys
 import time
 from collections.abc import Collection, Sequence
 from functools import cache
@@ -55,6 +57,13 @@ def _reason(message: str) -> str:
     return " ".join(_LOCATION.sub("", message).split()).replace("NoExtensionBias", "no text matches it")[:300]
 
 
+def _touched_bytes() -> int | None:
+    """The memory that this thread has paged in; ``None`` = the system does not count it for each thread."""
+    if sys.platform != "linux":
+        return None
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_minflt * resource.getpagesize()
+
+
 class Vocabulary:
     """A tokenizer's tokens in llguidance's trie. Building it takes up to seconds."""
 
@@ -85,12 +94,14 @@ class Grammar:
         """How much the process has grown while it worked on this grammar. llguidance does not report its memory."""
         self.failed = False
         """Whether a completion has failed. If the lexer has reached a limit, all later ones would, too."""
-        before = self.usage()
+        before, touched_bytes = self.usage(), _touched_bytes()
         self._start: LLMatcher | None = LLMatcher(
             vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS
         )
         self._parsers = WeakKeyDictionary[object, LLMatcher]()
         self._charge_memory(before)
+        if touched_bytes is not None:  # Meanwhile, the KV cache may have grown, or other grammars were compiled.
+            self.resident_bytes = min(self.resident_bytes, (_touched_bytes() or 0) - touched_bytes)
         self.compiled_bytes = self.resident_bytes
 
     def parser(self, completion: object) -> LLMatcher:
