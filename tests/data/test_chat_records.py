@@ -248,7 +248,7 @@ def with_message(**message: object) -> str:
             with_message(role="user", content=[{"type": "text", "body": "Ho"}]),
             "line 2: .*key 'text' or 'value'",
         ),
-        ("a.jsonl", lines({"chosen": "Human: Hi Assistant: Ho", "rejected": "No"}), "line 1: 'prompt' is empty"),
+        ("a.jsonl", lines({"chosen": "Human: Hi Assistant: Ho", "rejected": "No"}), "line 1: .*'chosen' and no prompt"),
         ("a.jsonl", lines(GOOD, GOOD | {"image": "a.png"}), "line 2: found the field 'image'"),
         ("a.jsonl", lines(GOOD, {"messages": "Hi"}), "line 2: found 'Hi' in 'messages', expected a list"),
         ("a.jsonl", lines(GOOD, {"prompt": "Hi", "anwser": "Ho"}), "line 2: .*'anwser'.*--column completion=NAME$"),

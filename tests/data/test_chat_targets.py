@@ -91,11 +91,11 @@ def tokenizer_data(special):
     return inner.to_str().encode()
 
 
-def prepared(data, template, special=False):
+def prepared(data, template, special=False, **options):
     ends = {"eos_token_id": [256, 257, 258, 259], "tokenizer_config": {"bos_token": "<s>", "eos_token": "</s>"}}
     release = release_with(template, ends)
     reading = ReadOptions(name="a", tokenizer_data=tokenizer_data(special), release=release, context=9999, split=0.0)
-    return TOOLKIT.prepare(data, reading, lambda *_: None)
+    return TOOLKIT.prepare(data, replace(reading, **options), lambda *_: None)
 
 
 def served(dataset, template, special=False):
@@ -302,7 +302,12 @@ def test_what_a_model_cannot_serve_is_counted_and_named(form, record, heading, t
     ("content", "trained"),
     [
         ("prompt;completion;Label\nA;bad;FALSCH\nB;good;WAHR\n", ["good"]),
-        ("prompt,completion,label\nA,bad,0\nB,good,1\nC,fine,\n", ["good", "fine"]),
+        ("prompt,completion,kto_tag\nA,bad,0\nB,good,1\nC,fine,\n", ["good", "fine"]),
+        ("prompt,completion,label\nA,bad,False\nB,fine,n/a\n", ["fine"]),
+        ("prompt,response,train,weight\nA,bad,true,0\nB,good,true,1\n", ["good"]),
+        ("prompt,response,chosen,rejected\nA,bad,false,true\nB,good,true,false\n", ["good"]),
+        (lines({"messages": [QUESTION], "chosen_response": "good", "rejected_response": "bad"}), ["good"]),
+        *((lines({"prompt": "A", "completion": text}), [text]) for text in ('{"from": "km", "value": 5}', json.dumps(QUESTION))),
         ("question,answer,label\nA,first,0\nB,third,2\n", ["first", "third"]),
         ("question;answer;weight\nA;bad;0,0\nB;good;0,5\n", ["good"]),
         ("question,answer,chosen\nA,good,yes\n", ["good"]),
@@ -315,6 +320,22 @@ def test_what_a_model_cannot_serve_is_counted_and_named(form, record, heading, t
 def test_marks_and_preferences_as_people_save_them(content, trained, tmp_path):
     path = saved(tmp_path / ("a.jsonl" if content.startswith("{") else "a.csv"), content)
     assert targets(prepared(path, FORMS["smollm2"])) == [f"{text}<|im_end|>" for text in trained]
+
+
+def test_a_label_of_0_only_masks_on_request():
+    records = [{"prompt": "Film?", "completion": word, "label": label} for label, word in enumerate(("bad", "good"))]
+    dataset = prepared(records, HERMES)
+    assert len(targets(dataset)) == 2
+    assert re.match("1 of 0 .* --column label=label", dataset.understood["label"])
+    assert targets(prepared(records, HERMES, chat_columns={"label": "label"})) == ["good<|im_end|>"]
+
+
+def test_calls_in_another_format_follow_the_reasoning_that_the_prompt_opens():
+    template = (
+        FORMS["llama"].replace("{{ '{", "<think></think><call>{{ '{").replace("assistant\\n", "assistant\\n<think>\\n")
+    )
+    [target] = targets(prepared([answered("", tool_calls=[CLOCK])], template))
+    assert target == '\n</think>\n\n<call>{"name": "clock", "parameters": {}}<|im_end|>'
 
 
 def test_an_upload_submits_no_answer_that_is_marked():

@@ -30,7 +30,10 @@ BATCH_CHARACTERS = 1_000_000
 TOKEN_CHARACTERS_LEAST = 32
 """Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
-NO_LOSS = "masked answers", "They get no loss, because the data mark them as bad or as context"
+NO_LOSS = (
+    "masked answers",
+    "They get no loss, because the data mark them as bad or as context. Remove a mark to train its answer",
+)
 NO_ANSWER = "no answer", "Add their answers to train on them"
 
 Messages = Sequence[Mapping[str, Any]]

@@ -20,9 +20,8 @@ USUAL = {
     "system": ("system systemprompt systemmessage",),
     "history": ("history",),
     "reasoning": ("reasoningcontent", "reasoning", "thinking"),
-    "chosen": ("chosen",),
+    "chosen": ("chosen", "chosenresponse responsechosen preferredoutput"),
     "label": ("ktotag", "label"),
-    "weight": ("lossweight", "train", "training", "weight"),
 }
 """The usual names of each part of an example, as :func:`plain` spells them. A later group counts only without the earlier ones."""
 _SYNONYMS = {"question": "prompt", "instruction": "prompt", "answer": "completion", "output": "completion"}
@@ -69,15 +68,19 @@ def candidates(names: Sequence[str], chosen: Mapping[str, str]) -> dict[str, lis
             found[part] = next(filter(None, matches), [])
     # A column named "chosen" beside an answer is only the preferred answer if there is a rejected one, too.
     beside = found.get("completion") or found.get("messages")
-    if "chosen" not in chosen and ("completion" in chosen or (beside and "rejected" not in map(plain, names))):
+    if "chosen" not in chosen and ("completion" in chosen or (beside and not _has_rejected(names))):
         del found["chosen"]
     return {part: matches for part, matches in found.items() if matches}
+
+
+def _has_rejected(names: Sequence[str]) -> bool:
+    return any("rejected" in name or "nonpreferred" in name for name in map(plain, names))
 
 
 def has_example(names: Sequence[str], chosen: Mapping[str, str]) -> bool:
     """Whether there are names for messages, for a prompt and a completion, or for a preference. ``chosen``: from :func:`chosen_names`."""
     parts = candidates(names, chosen).keys()
-    prefers = "chosen" in parts and ("prompt" in parts or "rejected" in map(plain, names))
+    prefers = "chosen" in parts and ("prompt" in parts or _has_rejected(names))
     return "messages" in parts or ("messages" not in chosen and (prefers or parts >= {"prompt", "completion"}))
 
 

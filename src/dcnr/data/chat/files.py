@@ -16,6 +16,7 @@ from typing import Any
 from dcnr.data.chat.fields import NoExample, fields_of, has_example, is_message_list, plain
 from dcnr.data.chat.forms import UNTRAINABLE
 from dcnr.data.chat.json_values import DECODER, as_json, excerpt
+from dcnr.data.chat.marks import RECORD_MARKS
 from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.tables import dialect as dialects
@@ -200,7 +201,7 @@ class RecordFile:
         with parquet_records.opened(self.path) as table:
             self.names = table.schema_arrow.names
             used = self._fields("").values()
-            known = (*UNTRAINABLE, *TOOL_FIELDS, *CALL_FIELDS)
+            known = (*UNTRAINABLE, *TOOL_FIELDS, *CALL_FIELDS, *RECORD_MARKS)
             names = [name for name in self.names if self.glance or name in used or plain(name) in known]
             row = 0
             for batch in parquet_records.batches(table, names):

@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.data.chat.fields import USUAL, is_message_list, plain
 from dcnr.data.chat.json_values import DECODER, excerpt
-from dcnr.data.chat.marks import MASKED, is_masked, is_off, mark
+from dcnr.data.chat.marks import MASKED, has_mark, is_boolean, is_masked, is_off, mark
 from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_calls, read_tools
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
@@ -56,7 +56,8 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
         messages = _exchange(parts, fields, "chosen" if prefers or "completion" not in parts else "completion")
     if messages and messages[-1]["role"] == "assistant":
         messages[-1] = _reasoning(_cell(_only_text(parts.get("reasoning")), "")) | messages[-1]
-    if is_off(parts.get("label")) or is_off(parts.get("weight")):
+    others = {name: value for name, value in record.items() if name not in fields.values()}
+    if has_mark(others) or is_off(parts.get("label")) or (not prefers and is_off(parts.get("chosen"))):
         _mask(messages)
     elif prefers or mark(parts.get("label")):  # The rating is that of the answer to the last question.
         _mask(messages[: max((n for n, one in enumerate(messages) if one["role"] == "user"), default=0)])
@@ -67,8 +68,9 @@ def messages_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list
 
 
 def is_preference(record: Mapping[str, object], fields: Mapping[str, str]) -> bool:
-    """Whether a record has a preferred answer, which takes the place of any other."""
-    return "chosen" in fields and record.get(fields["chosen"]) not in (None, "", [])
+    """Whether a record has a preferred answer, which takes the place of any other. Beside one, true or false is a mark instead."""
+    value = record.get(fields["chosen"]) if "chosen" in fields else None
+    return value not in (None, "", []) and not (is_boolean(value) and fields.keys() & {"completion", "messages"})
 
 
 def tools_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[dict[str, Any]]:
@@ -91,10 +93,12 @@ def _exchange(parts: Mapping[str, object], fields: Mapping[str, str], answer: st
     answers = _answers(parts[answer], fields[answer])
     if answer == "chosen" and answers[0]["role"] != "assistant":  # It repeats the prompt.
         return answers
+    if "prompt" not in parts:
+        raise InvalidData(f"found a text in {fields[answer]!r} and no prompt, expected a prompt or a list of messages")
     if not messages:
         if any(one["content"] or "tool_calls" in one for one in answers):
             raise InvalidData(
-                f"{fields.get('prompt', 'prompt')!r} is empty, but there is an answer: fill it in, or remove the example"
+                f"{fields['prompt']!r} is empty, but there is an answer: fill it in, or remove the example"
             )
         return []
     return [*_history(parts.get("history"), fields.get("history", "")), *messages, *answers]
@@ -131,9 +135,11 @@ def with_messages(value: object) -> object:
         except (ValueError, RecursionError):
             return value
         first = decoded[0] if is_message_list(decoded) else decoded
-        keys = first.keys() if isinstance(first, dict) else set()
-        if ("role" in keys and keys & {"content", "tool_calls"}) or keys >= {"from", "value"}:
-            return decoded
+        if isinstance(first, dict) and first.keys() & {"content", "tool_calls", "value"}:
+            # Other JSON is the text of a question or of an answer.
+            role = ROLES.get(plain(str(first.get("role") or first.get("from"))))
+            if role == "assistant" or (role and first is not decoded):
+                return decoded
     return value
 
 
@@ -195,7 +201,7 @@ def _reasoning(text: str) -> Message:
 
 def _only_text(value: object) -> str:
     """Returns a text, and '' for another value: a field with the name of reasoning may also be a switch."""
-    return str(value) if isinstance(value, str) and value.strip().lower() not in ("true", "false") else ""
+    return str(value) if isinstance(value, str) and not is_boolean(value) else ""
 
 
 def _tool_result(entries: Mapping[str, Any], content: object, place: str) -> Message:

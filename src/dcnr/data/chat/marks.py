@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from dcnr.data.chat.fields import plain
 from dcnr.data.tables.cells import BOOLEANS
 
 MASKED = "masked"
 """Key that is true in an answer that gets no loss, because it is bad or only context. Chat templates never see it."""
-_SWITCHES = ("weight", "lossweight", "train", "training", "label", "loss", "lossmask", "lossscale")
-"""Keys of a message or of a part of it whose value false or 0 masks it, as :func:`plain` spells them."""
+RECORD_MARKS = ("weight", "lossweight", "train", "training", "lossmask", "lossscale", MASKED)
+"""Keys of a record, a message or a part of one whose value false or 0 masks it, as :func:`plain` spells them. ``masked`` is the reverse."""
+_MESSAGE_MARKS = (*RECORD_MARKS, "label", "loss")
+"""Those of a message. In a record, ``label`` may be a category, and ``loss`` a measurement."""
 _PARTS = ("content", "traindetail", "trainingdetail")
 
 
@@ -23,17 +25,23 @@ def mark(value: object) -> float | None:
         return None
 
 
+def is_boolean(value: object) -> bool:
+    """Whether a value is true or false, also as the text of a cell."""
+    return isinstance(value, bool | str) and str(value).strip().lower() in BOOLEANS
+
+
 def is_off(value: object) -> bool:
     """Whether a mark excludes its answer: it is false, 0 or negative."""
     return (number := mark(value)) is not None and number <= 0
 
 
+def has_mark(entries: Mapping[str, object], names: Collection[str] = RECORD_MARKS) -> bool:
+    """Whether one of the marks with these names masks the record or message with these ``entries``."""
+    marks = ((name, value) for key, value in entries.items() if (name := plain(key)) in names)
+    return any(mark(value) == 1 if name == MASKED else is_off(value) for name, value in marks)
+
+
 def is_masked(message: Mapping[str, object]) -> bool:
     """Whether a message in a file is marked as not to be trained. A mark on one of its parts applies to all of it."""
-    entries = {plain(key): value for key, value in message.items()}
-    lists = (parts for key in _PARTS if isinstance(parts := entries.get(key), list))
-    return (
-        any(is_off(entries[key]) for key in _SWITCHES if key in entries)
-        or (MASKED in entries and mark(entries[MASKED]) == 1)
-        or any(is_masked(part) for parts in lists for part in parts if isinstance(part, dict))
-    )
+    lists = (parts for key, parts in message.items() if plain(key) in _PARTS and isinstance(parts, list))
+    return any(has_mark(one, _MESSAGE_MARKS) for parts in ([message], *lists) for one in parts if isinstance(one, dict))

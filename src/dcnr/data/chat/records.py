@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Mapping, MutableMapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
-from functools import cache, lru_cache, partial
+from dataclasses import dataclass
+from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ from dcnr.data.chat.fields import (
 )
 from dcnr.data.chat.files import RecordFile, extension
 from dcnr.data.chat.forms import Message, is_preference, messages_of, tools_of
-from dcnr.data.chat.marks import mark
+from dcnr.data.chat.marks import RECORD_MARKS, is_boolean, is_off
 from dcnr.data.chat.resemblance import resemble_examples
 from dcnr.data.chat.tool_calls import TOOL_FIELDS, link_calls
 from dcnr.data.remote.splits import is_note
@@ -78,10 +78,9 @@ def read_conversations(
     remarks: dict[str, None] = {}
     used: dict[str, str] = {}
     seen: dict[str, None] = {}
-    replaced = preferences = 0
+    replaced = preferences = zeros = 0
     for path in files:
         file = RecordFile(path, chosen, only_unicode=invalid_utf8 == "replace")
-        rates = cache(partial(_rates_answers, replace(file, remarks=[])))
         with closing(file.records()) as records:
             for place, record in records:
                 if all(value in (None, "") for value in record.values()):
@@ -89,7 +88,8 @@ def read_conversations(
                 try:
                     names = tuple(file.names or record)
                     fields = fields_by_names(names)
-                    if "label" in fields and "label" not in chosen and not rates(fields["label"]):
+                    if "label" not in chosen and _is_category(record, label := fields.get("label", "")):
+                        zeros += is_off(record.get(label))
                         fields = {part: name for part, name in fields.items() if part != "label"}
                     preferences += is_preference(record, fields)
                     messages, tools = messages_of(record, fields), tools_of(record, fields)
@@ -102,6 +102,7 @@ def read_conversations(
                     seen.update(dict.fromkeys(names))
                     used.update({name: part for part, name in fields.items() if _counts(part, fields, record)})
                     used.update({name: "tools" for name in names if tools and plain(name) in TOOL_FIELDS})
+                    used.update({name: "a mark" for name in names if plain(name) in RECORD_MARKS and name not in used})
                 if messages:
                     yield Conversation(tuple(messages), f"{path}, {place}", tools)
         remarks.update(dict.fromkeys(file.remarks))
@@ -119,6 +120,9 @@ def read_conversations(
             "preferences": f"{preferences:,}; the chosen answers are trained, and the rejected ones are not used"
             if preferences
             else "",
+            "label": f"{zeros:,} of 0 or less, read as a category and trained. If they mark bad answers, add --column label=label"
+            if zeros
+            else "",
             "replaced": f"{replaced:,} invalid {'sequence' if replaced == 1 else 'sequences'} by U+FFFD"
             if replaced
             else "",
@@ -126,11 +130,9 @@ def read_conversations(
         notes.update({heading: note for heading, note in found.items() if note})
 
 
-def _rates_answers(file: RecordFile, name: str) -> bool:
-    """Whether a file's field ``name`` only says yes or no, as in KTO data. Otherwise it is a category, which may be 0, too."""
-    with suppress(InvalidData), closing(file.records()) as records:  # The reader reports it.
-        return all(record.get(name) in (None, "") or mark(record[name]) in (0, 1) for _, record in records)
-    return True
+def _is_category(record: Mapping[str, object], name: str) -> bool:
+    """Whether a record's field ``name`` is a ``label`` other than true or false. With 0 and 1, it is as likely a class as a rating."""
+    return plain(name) == "label" and not is_boolean(record.get(name))
 
 
 def _counts(part: str, fields: Mapping[str, str], record: Mapping[str, object]) -> bool:

@@ -8,6 +8,7 @@ from itertools import pairwise
 
 from dcnr.data.chat.fields import candidates, is_message_list, plain
 from dcnr.data.chat.forms import with_messages
+from dcnr.data.chat.marks import RECORD_MARKS
 from dcnr.data.tables.cells import BOOLEANS
 from dcnr.data.tables.dialect import is_number
 from dcnr.data.tables.series import MISSING_TEXTS
@@ -32,7 +33,9 @@ def resemble_examples(
     sentences = chats | {name for name in texts if any(_SENTENCE.search(str(one)[:200]) for one in cells[name])}
     numbers = {name for name, values in cells.items() if is_table and values and name not in texts}
     if prompts & texts and answers & texts:  # Marks of such examples are no features.
-        numbers -= {*parts.get("label", ()), *parts.get("weight", ())}
+        numbers = {
+            name for name in numbers if plain(name) not in (*RECORD_MARKS, "label", "ktotag", "chosen", "rejected")
+        }
     # A model of numbers leaves out the columns of text, so with such columns it takes more to call them examples.
     has_features = any(name in prompts or not (name in answers or _is_index(cells[name])) for name in numbers)
     has_text_field = any(plain(name) == "text" for name in texts)

@@ -23,13 +23,16 @@ from dcnr.inference.chat.tools import CallFormat
 
 Message = Mapping[str, Any]
 
-NO_REASONING = "without reasoning", "The model's chat template has none, so only the answers are trained"
+NO_REASONING = (
+    "without reasoning",
+    "The model's chat template has neither <think> nor [THINK], so only the answers are trained",
+)
 NO_TEXT = "calls without text", "This model's calls are whole responses, so the text beside them is not trained"
 UNPARSED = "unsupported calls", "They are trained in the format of the chat template, which the gateway cannot parse"
 UNSERVABLE = (
     "not trainable",
     "These answers are left out, because serving would not return them: they call a tool that is not offered or more tools than the "
-    "model can, or their text has a marker of reasoning or of calls",
+    "model can, the chat template cannot write their calls, or their text has a marker of reasoning or of calls",
 )
 Remark = tuple[str, str]
 """A heading of the summary of a dataset, and the explanation that follows the places."""
@@ -76,6 +79,10 @@ class Targets:
         if reasoning and not output.reasoning:
             reasoning, remarks = "", [NO_REASONING]
         if functions and not output.calls:
+            if output.reasoning and not rendered:  # The template writes finished reasoning unlike its prompt.
+                closed_before = prompt.count(output.reasoning[1])
+                after = "".join(whole.split(output.reasoning[1], closed_before + 1)[closed_before + 1 :])
+                rendered = _written(output, prompt, reasoning, after.lstrip(), ())
             thought, said, _ = self._served(rendered, output)
             return (rendered, [*remarks, UNPARSED]) if said and bool(thought) >= bool(reasoning) else ("", [UNSERVABLE])
         if output.calls and not output.calls.begin and content.strip():
