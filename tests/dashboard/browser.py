@@ -12,8 +12,8 @@ PATIENCE_MS = 120_000
 
 
 @asynccontextmanager
-async def browser(**options):
-    """A page. Afterwards, no script has failed, and no other host was asked."""
+async def browser(host="127.0.0.1", launcher=str, **options):
+    """A page. Afterwards, no script has failed, and only ``host`` was asked. ``launcher`` maps Chromium's path to the program to start."""
     program = shutil.which("chromium") or shutil.which("chromium-browser")
     if program is None or importlib.util.find_spec("playwright") is None:
         reason = "needs chromium, and pip install -e '.[clients]'"
@@ -22,7 +22,7 @@ async def browser(**options):
 
     async with async_playwright() as playwright:
         chromium = await playwright.chromium.launch(
-            executable_path=program, args=["--disable-gpu", "--disable-quic"], timeout=PATIENCE_MS
+            executable_path=launcher(program), args=["--disable-gpu", "--disable-quic"], timeout=PATIENCE_MS
         )
         page, errors, hosts = await chromium.new_page(**options), [], set()
         page.set_default_timeout(PATIENCE_MS)
@@ -33,7 +33,7 @@ async def browser(**options):
             yield page
         finally:
             await chromium.close()
-        assert (errors, hosts) == ([], {"127.0.0.1"})
+        assert (errors, hosts) == ([], {host})
 
 
 async def shows(page, *texts):

@@ -1,5 +1,7 @@
 """A small internet in network namespaces: hosts on one public segment, and homes behind routers that translate addresses.
 
+Every home uses the same private addresses, as real ones do.
+
 It needs root, ``ip`` (Debian's iproute2) and ``nft`` (nftables). Nothing in it can reach another network. The names of namespaces
 contain the id of the process that made them, so that what a killed test left behind is removed by the next one.
 """
@@ -20,11 +22,9 @@ from typing import IO, Any
 import pytest
 
 from dcnr.runtime.forks import FORK_SERVERS, ChildProcess
+from tests.e2e.inside import enter
 
 PREFIX = "dcnr"
-HOME_IPV4 = "192.168.7.2"
-"""Every home uses the same private address, as real ones do."""
-ROUTER_IPV4 = "192.168.7.1"
 
 FIREWALL = """
 table inet home {
@@ -90,6 +90,26 @@ class Host:
     def run(self, *command: str, text: str | None = None) -> str:
         return run(*self.command(*command), text=text)
 
+    def forward(self, port: int, to: Host) -> None:
+        """Let this router pass connections from outside to a host behind it."""
+        chain = f'type nat hook prerouting priority dstnat; iifname "wan" tcp dport {port} dnat ip to {to.ipv4};'
+        self.run("nft", "-f", "-", text=f"table inet port{port} {{ chain incoming {{ {chain} }}\n}}")
+
+    def allow_only(self, port: int) -> None:
+        """Give this host a firewall with one open port."""
+        chain = f'type filter hook input priority filter; iifname "eth0" tcp dport != {port} ct state new drop;'
+        self.run("nft", "-f", "-", text=f"table inet firewall {{ chain incoming {{ {chain} }}\n}}")
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """Sockets that this thread opens in the block belong to this host."""
+        with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{self.name}") as file:
+            enter(file)
+            try:
+                yield
+            finally:
+                enter(own)
+
     def received_bytes(self) -> int:
         return int(self.run("cat", "/sys/class/net/eth0/statistics/rx_bytes"))
 
@@ -145,37 +165,43 @@ class Internet:
         self._join(full, "eth0", number, ipv4, ipv6)
         return self._made(full, ipv4, ipv6)
 
-    def home(self, name: str, *hosts: str) -> tuple[Host, list[Host]]:
-        """A router, which translates addresses, and hosts behind it. ``ipv4`` and ``ipv6`` of the router are its public ones."""
+    def home(self, name: str, *hosts: str, behind: Host | None = None) -> tuple[Host, list[Host]]:
+        """A router, which translates addresses, and hosts behind it. ``ipv4`` and ``ipv6`` of the router are its outer ones: on the public
+        segment, or in the network of the router ``behind``, as for a guest network or a virtual machine."""
         number = next(self._numbers)
-        router = self._add(name)
-        public = self._made(router, f"198.51.100.{number}", f"2001:db8::{number:x}")
-        self._join(router, "wan", number, public.ipv4, public.ipv6)
+        if behind is None:
+            network, public = 7, self._made(self._add(name), f"198.51.100.{number}", f"2001:db8::{number:x}")
+            self._join(public.name, "wan", number, public.ipv4, public.ipv6)
+        else:
+            network, public = 8, self._plug(behind, 7, 100 + number, name, "wan")
         self._batch(
             name,
             "link add name lan type bridge",
-            f"address add {ROUTER_IPV4}/24 dev lan",
-            "address add fd07::1/64 dev lan nodad",
+            f"address add 192.168.{network}.1/24 dev lan",
+            f"address add fd0{network}::1/64 dev lan nodad",
             "link set lan up",
         )
         run(*public.command("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"))
         public.run("nft", "-f", "-", text=FIREWALL)
-        inside = []
-        for place, host in enumerate(hosts, 2):
-            full = self._add(host)
-            self._batch(name, f"link add name to{place} type veth peer name eth0 netns {full}")
-            self._batch(name, f"link set to{place} master lan up")
-            ipv4, ipv6 = f"{ROUTER_IPV4.rpartition('.')[0]}.{place}", f"fd07::{place:x}"
-            self._batch(
-                host,
-                f"address add {ipv4}/24 dev eth0",
-                f"address add {ipv6}/64 dev eth0 nodad",
-                "link set eth0 up",
-                f"route add default via {ROUTER_IPV4}",
-                "-6 route add default via fd07::1",
-            )
-            inside.append(self._made(full, ipv4, ipv6))
-        return public, inside
+        return public, [self._plug(public, network, place, host, "eth0") for place, host in enumerate(hosts, 2)]
+
+    def _plug(self, router: Host, network: int, place: int, name: str, interface: str) -> Host:
+        """A new namespace in the network of a router."""
+        host = self._made(self._add(name), f"192.168.{network}.{place}", f"fd0{network}::{place:x}")
+        for line in (
+            f"link add name to{place} type veth peer name {interface} netns {host.name}",
+            f"link set to{place} master lan up",
+        ):
+            run("ip", "-n", router.name, *line.split())
+        self._batch(
+            name,
+            f"address add {host.ipv4}/24 dev {interface}",
+            f"address add {host.ipv6}/64 dev {interface} nodad",
+            f"link set {interface} up",
+            f"route add default via 192.168.{network}.1",
+            f"-6 route add default via fd0{network}::1",
+        )
+        return host
 
     def _made(self, full: str, ipv4: str, ipv6: str) -> Host:
         host = Host(name=full, ipv4=ipv4, ipv6=ipv6)

@@ -1,0 +1,67 @@
+"""What ``test_tutorials.py`` calls on its machines: clients of the network that commands would use there."""
+
+import asyncio
+
+import dcnr
+from dcnr.cli.connection import find_network
+from dcnr.client.inference import Answers
+from dcnr.membership.names import name_of
+from dcnr.protocol.messages import Ask, Sampling
+from tests.waiting import until
+
+
+def wait_for_routes(count):
+    """Waits until so many PNodes can be reached from elsewhere. Returns their names."""
+    with dcnr.connect(find_network(None)) as net:
+
+        def reachable():
+            nodes = [node for node in net.nodes() if node.colour == "green"]
+            return [
+                name_of(node) for node in nodes if not all(a.startswith("near/") for a in node.descriptor.addresses)
+            ]
+
+        until(lambda: len(reachable()) == count)
+        return reachable()
+
+
+def wait_for_a_step(session):
+    with dcnr.connect(find_network(None)) as net:
+        run = net.session(session)
+        before = run.info().step
+        until(lambda: run.info().step > before)
+
+
+def wait_for_only_replica(model, name):
+    """Waits until the PNode with this name is the only one that serves a model."""
+
+    async def wait():
+        async with dcnr.AsyncClient(find_network(None)) as net, Answers(net, model) as answers:
+            (peer,) = (node.descriptor.peer for node in await net.nodes() if name_of(node) == name)
+            with answers.replicas.used():
+                while [replica.peer for replica in answers.replicas.ready] != [peer]:
+                    await answers.replicas.changed(1.0)
+
+    asyncio.run(wait())
+
+
+def ask_every_replica(model, count, network=None):
+    """Has so many PNodes load a model, and asks each once, without the failover that would hide a missing route. Returns their tokens."""
+
+    async def tokens(net, replica):
+        ask = Ask(
+            serving=replica.serving,
+            token=replica.token,
+            prompt=(40, 41),
+            max_tokens=3,
+            sampling=Sampling(temperature=0.0),
+        )
+        return [token async for part in net.data.answer(replica.addresses, ask) for token in part.tokens]
+
+    async def ask_all():
+        async with dcnr.AsyncClient(find_network(network)) as net, Answers(net, model, replicas=count) as answers:
+            with answers.replicas.used():
+                while len(answers.replicas.ready) < count:
+                    await answers.replicas.changed(1.0)
+                return await asyncio.gather(*(tokens(net, replica) for replica in answers.replicas.ready))
+
+    return asyncio.run(ask_all())
