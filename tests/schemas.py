@@ -2,6 +2,7 @@
 
 import json
 import random
+from functools import cache
 
 import jsonschema
 
@@ -68,5 +69,14 @@ def varied(count):
     return list(found.values())
 
 
+@cache
+def _validator(schema_text):
+    """Cached, because checking a schema takes far longer than validating an answer."""
+    schema = json.loads(schema_text)
+    kind = jsonschema.validators.validator_for(schema)
+    kind.check_schema(schema)
+    return kind(schema, format_checker=jsonschema.Draft202012Validator.FORMAT_CHECKER)
+
+
 def validate(text, schema):
-    jsonschema.validate(json.loads(text), schema, format_checker=jsonschema.Draft202012Validator.FORMAT_CHECKER)
+    _validator(json.dumps(schema)).validate(json.loads(text))

@@ -232,6 +232,7 @@ def _no_service_stays() -> Iterator[None]:
         lifecycle.remove(service)
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("_no_service_stays")
 def test_a_detached_service_survives_a_failed_replacement_and_a_crash() -> None:
     assert "does not start by itself" in run("service", "install", "orchestrator", "--listen", "127.0.0.1:0")

@@ -121,6 +121,7 @@ def test_lora_microbatches_are_batched(gpu, monkeypatch):
     assert apart < 0.5
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("faults", "reason"),
     [

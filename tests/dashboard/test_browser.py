@@ -195,7 +195,7 @@ async def test_the_navigation_is_one_row_with_five_views_and_with_twelve():
                     await page.locator("button:focus[aria-expanded=false] + [hidden]").wait_for(state="attached")
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 async def test_500_pnodes_2000_vnodes_and_100_000_events_leave_the_memory_flat():
     crowd = Crowd(pnodes=500, vnodes=2000)
     async with browser() as page, served(crowd) as address:

@@ -129,6 +129,7 @@ async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Pat
                 assert await tokens(answers) == split
 
 
+@pytest.mark.trial
 def test_training_beside_answers_has_the_same_bits(tmp_path: Path) -> None:
     text = tmp_path / "text.txt"
     text.write_text("".join(f"def function_{i % 7}(x):\n    return x + {i % 11}\n\n" for i in range(2000)))

@@ -82,6 +82,7 @@ def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(famil
         assert END in allowed(matcher_of(output, special, encoded(text)).next_mask(0))
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("special", [False, True])
 @pytest.mark.parametrize("reasoning", [None, THINK, ("", THINK[1])], ids=["plain", "may think", "thinks"])
 @pytest.mark.parametrize("calls", [*CALL_FORMATS, PLAIN_CALL], ids=lambda one: one.name)

@@ -41,6 +41,7 @@ def strangers(community: SimulatedCommunity) -> set[PeerId]:
     return counted - set(community.peers)
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(1200)
 def test_all_peers_are_known_whatever_happens() -> None:
     """Every fourth message is lost, 30 % of the PNodes are replaced in an hour, some lie, and the network falls apart for a while."""

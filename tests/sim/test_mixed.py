@@ -51,6 +51,7 @@ def computed(monkeypatch):
     return found
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("seed", range(12))
 def test_seeds_on_mixed_machines(seed):
     assert run_seed(seed, only=Only(mixed=1)).violation == ""
