@@ -65,6 +65,8 @@ def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
 
     Each handshake uses the newest files that fit together, so a renewal may replace them in any order.
     """
+    tried: list[bytes | None] = []
+    context = newest = _load_certificate(certificate, key)
 
     def contents() -> list[bytes | None]:
         return [path.read_bytes() if os.access(path, os.R_OK) else None for path in (certificate, key or certificate)]
@@ -80,8 +82,6 @@ def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
             logger.warning("still serving the previous certificate: %s", error)
         connection.context = newest
 
-    tried: list[bytes | None] = []
-    context = newest = _load_certificate(certificate, key)
     context.sni_callback = on_handshake  # OpenSSL also calls it for a client that names no server.
     return context
 
