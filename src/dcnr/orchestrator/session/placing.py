@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property
-from statistics import median_low
 from typing import Any
 
 from dcnr.errors import DISK_LIMIT
@@ -52,7 +51,8 @@ class Placing:
     @cached_property
     def typical_unit_bytes(self) -> int:
         """The median memory of the model's units: the groups of VNodes that a pipeline cannot split."""
-        return median_low(unit.alone_bytes for unit in units_of(self.problem(), [1])[1])
+        sizes = sorted(unit.alone_bytes for unit in units_of(self.problem(), [1])[1])
+        return sizes[(len(sizes) - 1) // 2]
 
     def begin_again(self) -> None:
         """Forget refusals and failures, because the session is resumed after it had ended."""
