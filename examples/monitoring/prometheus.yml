@@ -18,5 +18,7 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:9471", "127.0.0.1:9472"]
   - job_name: dcnr-gateway
+    # In a community, the gateway needs an API key on loopback too:
+    # authorization: { credentials_file: /etc/prometheus/dcnr-api-key }
     static_configs:
       - targets: ["127.0.0.1:8000"]

@@ -289,6 +289,14 @@ def test_an_invite_names_a_source_that_others_can_use(tmp_path: Path, recorded: 
     assert join == f"  ~/.local/bin/dcnr service install join '{INVITE}'"
 
 
+def test_an_invite_names_the_installer_of_the_installed_version(tmp_path: Path) -> None:
+    packaged = tmp_path / "current/lib/python3.11/site-packages/dcnr/install"
+    packaged.parent.mkdir(parents=True)
+    for path in (packaged, tmp_path / "current/install", tmp_path / "current/source"):
+        path.touch()
+    assert f"the file {packaged} " in volunteer_lines(str(INVITE), tmp_path / "env.1")[0]
+
+
 @pytest.mark.usefixtures("_no_service_stays")
 def test_a_service_with_a_loopback_invite_of_another_machine_is_refused() -> None:
     with socket.socket() as closed:

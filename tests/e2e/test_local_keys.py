@@ -70,6 +70,9 @@ def test_a_separate_gateway_follows_its_network_and_opens_nothing_before_it_know
             until(lambda: get(address, "/v1/models", "unused")[0] == 200)
             assert get(address, "/api/v1/releases", **{"X-Forwarded-For": "192.0.2.7"})[0] == 401
             assert '"keyed":false' in get(address, "/api/v1/state", Via="1.1 proxy")[1]
+        older = "--charter", charter_file(tmp_path, gateway_keys=False), "--home", tmp_path / "orchestrator"
+        with command(tmp_path, "orchestrator", "--listen", "127.0.0.1:0", "--commands", listen, *older):
+            printed("warning: .* (needs no key)")
         with command(tmp_path, "orchestrator", "--listen", "127.0.0.1:0", "--commands", listen):
             key = printed(r"/#key=(\S+)")
             assert (tmp_path / "state/dcnr/gateway/api-keys").read_text() == f"{key}\n"

@@ -116,5 +116,6 @@ def test_throttling_and_too_little_memory_are_named() -> None:
     small = replace(IDLE, memory_bytes=1 << 20, throttling="throttled")
     waits = replace(STATUS, idle="not used by 'run': the session waits, because the PNode has 1.0 MiB free")
     assert sentence(small, waits, "").endswith("It offers 1.0 MiB of memory, which `dcnr limits --memory` changes")
+    assert "--memory" not in sentence(small, replace(waits, idle="not used by 'sugar free': its bits would differ"), "")
     full = replace(STATUS, idle="not used by 'run': the disk of its home folder is too full: 1.0 MiB are free")
     assert "--memory" not in sentence(small, full, "")

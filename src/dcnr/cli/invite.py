@@ -93,7 +93,8 @@ def invite(
         )
     else:
         warn("\n".join(volunteer_lines(shown, Path(sys.prefix))))
-    warn("INVITE stands for the invite above, which begins with dcnr://.")
+    if shown != text or given or not all(map(is_local, issued.addresses)):
+        warn("INVITE stands for the invite above, which begins with dcnr://.")
     if person:
         warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
     warn(f"To end it:  dcnr invite revoke {created.invite}")
@@ -119,12 +120,12 @@ def volunteer_lines(invite: str, environment: Path) -> list[str]:
     without credentials, or else a wheel."""
     from importlib.metadata import version
 
-    if (
-        environment.with_name("current") / "source"
-    ).is_file():  # An upgrade deletes the environment, and keeps this link.
-        environment = environment.with_name("current")
-    origin, installer = _origin(environment), environment / "install"
-    files = f"the file {installer if installer.is_file() else (Path(__file__).parents[1] / 'install').resolve()}"
+    installer, current = (Path(__file__).parents[1] / "install").resolve(), environment.with_name("current")
+    if (current / "source").is_file():  # An upgrade deletes the environment, and keeps this link.
+        # The installer of 0.3.0 leaves a copy of itself there, so the one in the package may be newer.
+        installer = next(current.glob("lib/*/site-packages/dcnr/install"), current / "install")
+        environment = current
+    origin, files = _origin(environment), f"the file {installer}"
     url = urlsplit(origin)
     if url.hostname and "file" not in url.scheme:
         place = url.netloc if "ssh" in url.scheme else url.netloc.rpartition("@")[2]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -148,7 +149,8 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
         return f"waiting: the orchestrator does not answer ({reason})"
     if status.idle:
         # The reason is a text of the orchestrator, which may be older.
-        lacks_memory = "disk" not in status.idle and any(word in status.idle for word in (" memory", " free"))
+        words = re.sub(r"(?<= )'[^']*'", "", status.idle)  # Without the names of models and sessions.
+        lacks_memory = "disk" not in words and any(word in words for word in (" memory", " free"))
         offer = f". It offers {mb(activity.memory_bytes)} of memory, which `dcnr limits --memory` changes"
         return f"waiting: this machine is {status.idle}{offer * lacks_memory}"
     if not status.sessions_running:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _RETRY_S = 0.5
 """Pause after a failed attempt. It is short, because the gateway serves nothing meanwhile."""
 _RECHECK_S = 2.0
-"""Pause between two questions to a network that is no community."""
+"""Pause between two questions to a network that needs no key."""
 
 
 class LocalAccess(StrEnum):
@@ -46,13 +46,14 @@ class LocalKeys:
         return self._keys
 
     async def watch(self) -> None:
-        """Asks until the network is a community: one without may be restarted as one while the gateway runs."""
-        access = None
-        while access in (None, LocalAccess.NO_COMMUNITY):
+        """Asks until a key is needed: while the gateway runs, a new community may be founded at the address of its network."""
+        access, community = None, None
+        while access is not LocalAccess.KEYED:
             try:
-                if (found := await self._ask()) is not access:
+                if (found := (await self._client.status()).community) != community:
                     self.known.clear()
-                    self._keys, access = self._keys_for(found), found
+                    now = await self._ask() if found else LocalAccess.NO_COMMUNITY
+                    self._keys, access, community = self._keys_for(now), now, found
                 self.known.set()
             except (DCNRError, OSError) as error:
                 self._problem = str(error)
@@ -62,7 +63,5 @@ class LocalKeys:
         from dcnr.system.charter_files import open_envelope
         from dcnr.trust.charter import read_charter
 
-        if not (await self._client.status()).community:
-            return LocalAccess.NO_COMMUNITY
         founding = read_charter(open_envelope((await self._client.charters())[0])[0])
         return LocalAccess.KEYED if founding.gateway_keys else LocalAccess.KEYLESS

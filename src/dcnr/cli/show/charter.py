@@ -62,6 +62,7 @@ def _settings(charter: Charter) -> dict[str, str]:
         "name": charter.name,
         "joining": "open to everybody" if charter.open else "by invite",
         "limits": ", ".join(f"{name}={limit}" for name, limit in sorted(charter.limits.items())) or "none",
+        "gateway keys": "needed on loopback too" if charter.gateway_keys else "not needed on loopback",
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",
