@@ -20,7 +20,7 @@ from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS, SPACE
 from dcnr.huggingface.tokenizer_files import exported, token_ids
 from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS
 from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.inference.special_tokens import steps
+from dcnr.inference.special_tokens import END_OF_TURN, steps
 
 _LLAMA3_WORDS = QWEN2_WORDS.replace(r"|\p{N}|", r"|\p{N}{1,3}|")
 _UPPER, _LOWER = r"[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]", r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
@@ -77,9 +77,11 @@ class GgufText:
         document, ids = json.loads(tokenizer), token_ids(tokenizer)
         values, scheme = self._vocabulary(document, ids, vocab)
         words = values["tokens"]
-        if not 1 <= len(ends) <= len(_END_KEYS) or not all(0 <= end < vocab for end in ends):
+        # llama.cpp knows the usual end-of-turn tokens by name, so they need no key.
+        by_name = [ids.get(name) for name in END_OF_TURN]
+        ends.sort(key=lambda end: (end != ids.get(named.get("eos_token", "")), end in by_name))
+        if not ends or not all(0 <= end < vocab for end in ends) or set(ends[len(_END_KEYS) :]) - set(by_name):
             raise refusal(f"the end tokens {ends}", f"1 to {len(_END_KEYS)} tokens of the vocabulary")
-        ends.sort(key=lambda end: words[end] != named.get("eos_token"))
         self._stops = [words[end] for end in ends if values["token_type"][end] == TokenType.CONTROL]
         self._stops += [] if template else PLAIN_STOPS
 
