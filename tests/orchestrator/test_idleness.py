@@ -74,3 +74,13 @@ def test_a_session_whose_only_pnode_hangs_says_so(monkeypatch) -> None:
     (info,) = stage.ask(m.SessionQuery(session=stage.session))[0].sessions
     assert (info.state, reason in info.reason) == ("waiting", True)
     assert "no PNode is connected" not in info.reason
+
+
+def test_a_pnode_whose_results_differ_is_told_so() -> None:
+    stage = Stage(pnodes=1, recipe=RECIPE, compute_s=0.05)
+    stage.run_until("orchestrator tells: step_done step=1")
+    (nodes,) = stage.ask(m.ListNodes(), for_s=0.1)
+    peer = nodes.nodes[0].descriptor.peer
+    stage.orchestrator.machine._effects.nodes.distrust(peer)
+    (status,) = stage.ask(m.GetStatus(peer=peer), for_s=0.1)
+    assert "its results differ from those of others" in status.idle

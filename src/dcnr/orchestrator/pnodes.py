@@ -387,11 +387,12 @@ class PNodes:
     def idle(self, peer: PeerId, *, group: bool = False) -> str:
         """Why sessions do not use a PNode (:func:`~dcnr.orchestrator.idleness.why_idle`); '' if the PNode is unknown."""
         node = self._effects.nodes.get(peer)
-        return (
-            ""
-            if node is None
-            else why_idle(peer, node, self._sessions.owners.values(), self._models.sizes(), group=group)
-        )
+        if node is None:
+            return ""
+        reason = why_idle(peer, node, self._sessions.owners.values(), self._models.sizes(), group=group)
+        if peer in self._effects.nodes.distrusted and not (reason or group or node.quarantine):
+            return "not used to serve models at the moment, because its results differ from those of others"
+        return reason
 
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
         hosted = [
