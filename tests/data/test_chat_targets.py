@@ -283,7 +283,7 @@ def test_reasoning_that_the_prompt_opens_is_closed():
 @pytest.mark.parametrize(
     ("form", "record", "heading", "trained"),
     [
-        ("smollm2", answered("Now.", reasoning="Hm."), "without reasoning", ["Now."]),
+        ("smollm2", answered("Now.", reasoning="Hm."), "reasoning left out", ["Now."]),
         ("llama", answered("Now.", tool_calls=[CLOCK]), "calls without text", ['{"name": "clock", "parameters": {}}']),
         ("llama", answered("", tool_calls=[CLOCK, CLOCK]), "not trainable", []),
         ("hermes", answered("", tool_calls=[CLOCK]) | {"tools": TOOLS[:1]}, "not trainable", []),
@@ -310,6 +310,7 @@ def test_what_a_model_cannot_serve_is_counted_and_named(form, record, heading, t
         *((lines({"prompt": "A", "completion": text}), [text]) for text in ('{"from": "km", "value": 5}', json.dumps(QUESTION))),
         ("question,answer,label\nA,first,0\nB,third,2\n", ["first", "third"]),
         ("question;answer;weight\nA;bad;0,0\nB;good;0,5\n", ["good"]),
+        ("question,answer,train\nA,bad,No\nB,good,yes\n", ["good"]),
         ("question,answer,chosen\nA,good,yes\n", ["good"]),
         ("question,chosen,rejected\nA,good,bad\n", ["good"]),
         (lines({"instruction": "A", "history": [["B", "old"]], "output": "", "chosen": "good", "rejected": "bad"}), ["good"]),
@@ -326,7 +327,7 @@ def test_a_label_of_0_only_masks_on_request():
     records = [{"prompt": "Film?", "completion": word, "label": label} for label, word in enumerate(("bad", "good"))]
     dataset = prepared(records, HERMES)
     assert len(targets(dataset)) == 2
-    assert re.match("1 of 0 .* --column label=label", dataset.understood["label"])
+    assert re.match(r".* trained \(1\).* --column label=label", dataset.understood["label"])
     assert targets(prepared(records, HERMES, chat_columns={"label": "label"})) == ["good<|im_end|>"]
 
 

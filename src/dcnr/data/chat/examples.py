@@ -32,7 +32,7 @@ TOKEN_CHARACTERS_LEAST = 32
 
 NO_LOSS = (
     "masked answers",
-    "They get no loss, because the data mark them as bad or as context. Remove a mark to train its answer",
+    "They get no loss, because they are marked as bad or are part of a prompt",
 )
 NO_ANSWER = "no answer", "Add their answers to train on them"
 

@@ -13,14 +13,15 @@ RECORD_MARKS = ("weight", "lossweight", "train", "training", "lossmask", "losssc
 """Keys of a record, a message or a part of one whose value false or 0 masks it, as :func:`plain` spells them. ``masked`` is the reverse."""
 _MESSAGE_MARKS = (*RECORD_MARKS, "label", "loss")
 """Those of a message. In a record, ``label`` may be a category, and ``loss`` a measurement."""
+_WORDS = BOOLEANS | dict.fromkeys(("yes", "y", "ja", "good"), 1) | dict.fromkeys(("no", "n", "nein", "bad"), 0)
 _PARTS = ("content", "traindetail", "trainingdetail")
 
 
 def mark(value: object) -> float | None:
-    """The number that a boolean or a number stands for, also as the text of a cell; ``None`` = it is neither."""
+    """The number that a boolean, a number or a word such as "no" stands for; ``None`` = it is none of these."""
     text = str(value).strip().lower()
     try:
-        return BOOLEANS[text] if text in BOOLEANS else float(text.replace(",", "."))
+        return _WORDS[text] if text in _WORDS else float(text.replace(",", "."))
     except ValueError:
         return None
 

@@ -120,7 +120,7 @@ def read_conversations(
             "preferences": f"{preferences:,}; the chosen answers are trained, and the rejected ones are not used"
             if preferences
             else "",
-            "label": f"{zeros:,} of 0 or less, read as a category and trained. If they mark bad answers, add --column label=label"
+            "label": f"read as a category, so answers with 0 or 'no' are trained ({zeros:,}). If those are bad, add --column label=label"
             if zeros
             else "",
             "replaced": f"{replaced:,} invalid {'sequence' if replaced == 1 else 'sequences'} by U+FFFD"

@@ -24,7 +24,7 @@ from dcnr.inference.chat.tools import CallFormat
 Message = Mapping[str, Any]
 
 NO_REASONING = (
-    "without reasoning",
+    "reasoning left out",
     "The model's chat template has neither <think> nor [THINK], so only the answers are trained",
 )
 NO_TEXT = "calls without text", "This model's calls are whole responses, so the text beside them is not trained"
