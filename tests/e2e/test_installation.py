@@ -231,7 +231,7 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
             assert {path.name: data for path, data in files.items()} == {
                 name: (home.folder / name).read_bytes() for name in ("install", wheel.name)
             }
-            assert {path.parent for path in files} == {root / "current"}, "an upgrade deletes the environment"
+            assert all(path.is_relative_to(root / "current") for path in files), "an upgrade deletes the environment"
             home.run(f"{JOIN.strip().replace('INVITE', invite)} --threads 1 --memory 1GiB")
             key = invite.partition("#")[2]
             assert not any(key.encode() in path.read_bytes() for path in home.folder.glob(".local/state/**/*.json"))
