@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -149,7 +148,8 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
         return f"waiting: the orchestrator does not answer ({reason})"
     if status.idle:
         # The reason is a text of the orchestrator, which may be older.
-        words = re.sub(r"(?<= )'[^']*'", "", status.idle)  # Without the names of models and sessions.
+        # Each reason follows the name of a model or a session, which may have any words.
+        words = " ".join(reason.rpartition("': ")[2] for reason in status.idle.split("; "))
         lacks_memory = "disk" not in words and any(word in words for word in (" memory", " free"))
         offer = f". It offers {mb(activity.memory_bytes)} of memory, which `dcnr limits --memory` changes"
         return f"waiting: this machine is {status.idle}{offer * lacks_memory}"
