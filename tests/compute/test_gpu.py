@@ -163,7 +163,7 @@ def test_the_report_says_what_to_install_if_torch_finds_no_gpu():
     shown = CliRunner().invoke(app, ["doctor", "--device", "cuda:99"])
     report = json.loads(shown.output)
     assert (shown.exit_code, report["passed"]) == (1, False)
-    assert "download.pytorch.org/whl/cu" in report["advice"]
+    assert "newest driver. `dcnr doctor` then names the CUDA build" in report["advice"]
 
 
 def test_the_status_is_kept_for_the_doctor(tmp_path):

@@ -18,10 +18,14 @@ class Processes:
         self._spawner = LocalNetwork(folder, 0)
         self._running: list[Child] = []
 
+    def launch(self, name: str, *arguments: str) -> Child:
+        """``dcnr ARGUMENTS`` with the home ``name``."""
+        self._running.append(child := self._spawner._spawn(name, list(arguments)))
+        return child
+
     def start(self, name: str, *arguments: str) -> Child:
-        """``dcnr ARGUMENTS`` with the home ``name``. Waits until it is ready."""
-        child = self._spawner._spawn(name, list(arguments))
-        self._running.append(child)
+        """Like :meth:`launch`, but waits until the process says that it is ready."""
+        child = self.launch(name, *arguments)
         self._spawner._wait_ready(child)
         return child
 

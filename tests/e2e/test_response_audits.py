@@ -24,7 +24,7 @@ from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ResponseReceipt
-from tests.e2e.processes import Processes
+from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
@@ -55,6 +55,13 @@ async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
     raise AssertionError("the events have ended")
 
 
+def third_pnode(address, known):
+    with dcnr.connect(address) as client:
+        wait_for_nodes(client, 3)
+        (peer,) = {node.descriptor.peer for node in client.nodes()} - known
+    return peer
+
+
 @pytest.mark.trial
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("served", ["words", "adapter", "grammar"])
@@ -69,7 +76,8 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
             stack.callback((volunteer := Processes(tmp_path)).end)
             made = await asyncio.to_thread(CliRunner().invoke, app, ["invite", "--json", "--network", local.address])
             options = ("--listen", "127.0.0.1:0", "--threads", "1", "--no-low-priority", "--misbehave", "responses")
-            liar = volunteer.start("liar", "join", json.loads(made.stdout)["invite"], *options).peer
+            volunteer.launch("liar", "join", json.loads(made.stdout)["invite"], *options)
+            liar = await asyncio.to_thread(third_pnode, local.address, {trusted, honest})
         else:
             liar = local.start_pnode().peer
         async with dcnr.AsyncClient(local.address) as net:
