@@ -24,7 +24,7 @@ class Card:
 
     name: str
     capability: int = 0
-    """Its compute capability times ten, such as 86 for 8.6; 0 = the driver does not tell."""
+    """The card's compute capability times ten, such as 86 for 8.6; 0 = the driver does not tell."""
     driver: int = 0
     """The major version of the driver."""
 

@@ -47,11 +47,11 @@ class Tokenized:
 
     conversation: Conversation
     messages: Messages
-    """Its messages as serving passes them to the chat template, but not escaped."""
+    """The conversation's messages as serving passes them to the chat template, but not escaped."""
     answers: Sequence[int]
     """Indexes of the ``messages`` that are trained on."""
     remarks: list[Remark]
-    """How its examples differ from the conversation, once for each answer that this concerns."""
+    """How the examples differ from the conversation, once for each answer that this concerns."""
     examples: list[Example] = field(default_factory=list)
     length: int = 0
     """Positions that the longest example takes; only a lower bound if the conversation is far too long."""

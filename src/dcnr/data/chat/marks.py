@@ -12,7 +12,7 @@ MASKED = "masked"
 RECORD_MARKS = ("weight", "lossweight", "train", "training", "lossmask", "lossscale", MASKED)
 """Keys of a record, a message or a part of one whose value false or 0 masks it, as :func:`plain` spells them. ``masked`` is the reverse."""
 _MESSAGE_MARKS = (*RECORD_MARKS, "label", "loss")
-"""Those of a message. In a record, ``label`` may be a category, and ``loss`` a measurement."""
+"""Keys that mask a message. In a record, ``label`` may be a category, and ``loss`` a measurement."""
 _WORDS = BOOLEANS | dict.fromkeys(("yes", "y", "ja", "good"), 1) | dict.fromkeys(("no", "n", "nein", "bad"), 0)
 _PARTS = ("content", "traindetail", "trainingdetail")
 
