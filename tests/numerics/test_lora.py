@@ -14,7 +14,7 @@ from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
 from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
-from dcnr.model.lora import lora_in
+from dcnr.model.lora import check_continued, implied_lora, lora_in
 from dcnr.model.rewrite import TRAINING, for_serving, rewritten
 from dcnr.session.recipe import Recipe
 
@@ -161,6 +161,15 @@ def test_the_settings_survive_in_a_recipe_and_a_rewrite():
     assert not {"lora", "context", "trim_padding"} & set(Recipe(steps=1).to_json())
     with pytest.raises(UsageError, match="does not know"):
         lora_in([f"{lora.rewrite},dora=1"])
+
+
+def test_an_adapter_release_implies_its_settings_and_refuses_others():
+    own, other = dcnr.LoRA(2), dcnr.LoRA(4)
+    adapter, asked = (*TRAINING, own.rewrite), [None, dcnr.LoRA(), own, other]
+    assert [implied_lora(each, adapter) for each in asked] == [own, own, own, other]
+    assert [implied_lora(each, TRAINING) for each in asked] == asked
+    with pytest.raises(UsageError, match="is an adapter with rank 2"):
+        check_continued(other, adapter, "tuned")
 
 
 @pytest.mark.parametrize(

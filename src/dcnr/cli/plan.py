@@ -28,7 +28,7 @@ from dcnr.cli.plan_inputs import planned_data, planned_model, planned_recipe
 from dcnr.cli.show.output import Verbose, command, duration, number, print_fields, print_json, print_table, say, size
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import implied_lora
 from dcnr.session.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
 from dcnr.session.recipe import NOT_REPEATABLE
 
@@ -283,8 +283,8 @@ def plan(
             )
 
         source = planned_model(model, connect, offline=candidates is not None)
-        if source.release is not None and source.release.lora is not None and chosen.lora in (None, LoRA()):
-            chosen = replace(chosen, lora=source.release.lora)
+        if source.release is not None:
+            chosen = replace(chosen, lora=implied_lora(chosen.lora, source.release.rewrites))
         if candidates is None:
             if redundancy > 1:
                 connect().charters()  # Networks without a community refuse this, and such sessions.

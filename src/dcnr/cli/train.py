@@ -31,7 +31,7 @@ from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
-from dcnr.model.lora import LoRA, lora_in
+from dcnr.model.lora import LoRA, implied_lora
 from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
 from dcnr.session.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
 
@@ -213,7 +213,7 @@ def train(
         if isinstance(written, str):
             if undecided:
                 known = net.named_release(options["init_from"] or written)
-                if known is None or lora_in(known.release.rewrites) is None:
+                if known is None or implied_lora(None, known.release.rewrites) is None:
                     raise UsageError(f"{NO_LENGTH}, or --lora, which chooses them")
             written = with_hub(net, written, yes)
         with progress_bar() as progress:

@@ -21,7 +21,7 @@ from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, Us
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
-from dcnr.model.lora import LoRA, check_base, check_continued, lora_in
+from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.runtime.keywords import method_of
@@ -230,8 +230,9 @@ class AsyncClient(PeopleRequests):
                 written = replace(written, param_precision=written.param_precision or written.precision)
             network, definition = await self._register_model(written, precision)
             init_from, model_name = init_from or release.id, release.model_name
-        if init_from:
-            options = await self._with_adapter_of(init_from, options)
+        if init_from and (source := await self.named_release(init_from)) is not None:
+            options = replace(options, lora=implied_lora(options.lora, source.release.rewrites))
+            check_continued(options.lora, source.release.rewrites, source.release.name)
         if rewrites := options.recipe().rewrites:  # These checks come before data are prepared.
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
@@ -266,16 +267,6 @@ class AsyncClient(PeopleRequests):
         for remark in choice.remarks:
             notify(remark)
         return run
-
-    async def _with_adapter_of(self, source: str, options: TrainOptions) -> TrainOptions:
-        """Returns the options with the LoRA settings of ``source`` if that is an adapter release. Raises :class:`UsageError` for others."""
-        release = await self.named_release(source)
-        own = None if release is None else lora_in(release.release.rewrites)
-        if release is None or own is None:
-            return options
-        if options.lora not in (None, LoRA()):
-            check_continued(options.lora, own, release.release.name)
-        return replace(options, lora=own)
 
     async def _create_awaiting_pnodes(
         self, create: Callable[[], Awaitable[AsyncRun]], notify: Callable[[str], None]

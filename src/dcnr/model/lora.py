@@ -87,9 +87,16 @@ def check_base(lora: LoRA | None, source: str, model: str) -> None:
         )
 
 
-def check_continued(lora: LoRA | None, own: LoRA | None, release: str) -> None:
-    """Raises :class:`UsageError` if a release is an adapter with the settings ``own``, and would be trained further with others."""
-    if own not in (None, lora):
+def implied_lora(asked: LoRA | None, rewrites: Iterable[str]) -> LoRA | None:
+    """Returns the settings for training a release with these ``rewrites``. An adapter release implies its own, unless the user has
+    ``asked`` for others than the defaults. Raises :class:`UsageError` as :func:`lora_in` does."""
+    own = lora_in(rewrites)
+    return own if own is not None and asked in (None, LoRA()) else asked
+
+
+def check_continued(lora: LoRA | None, rewrites: Iterable[str], release: str) -> None:
+    """Raises :class:`UsageError` if a release with these ``rewrites`` is an adapter, and ``lora`` are not its settings."""
+    if (own := lora_in(rewrites)) not in (None, lora):
         raise UsageError(
             f"lora: release {release!r} is an adapter with {own}, which further training must keep. For other settings, train its base, "
             "or merge it (`dcnr model export-hf --merge`) and import the result",

@@ -18,7 +18,7 @@ from dcnr.errors import (
 )
 from dcnr.ids import DatasetId
 from dcnr.model.compatibility import recorded, required
-from dcnr.model.lora import LoRA, check_base, check_continued, is_lora, lora_in
+from dcnr.model.lora import LoRA, check_base, check_continued, is_lora
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
@@ -140,7 +140,7 @@ class Creation:
             if step is not None or (release := self._releases.named(name)) is None:
                 raise
             written = await self._releases.network(release)
-            check_continued(lora, lora_in(release.rewrites), release.name)
+            check_continued(lora, release.rewrites, release.name)
             same_weights(network, rewritten(written, [one for one in release.rewrites if not is_lora(one)]), "release")
             learned = Learned(
                 name=release.name,
