@@ -8,10 +8,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from dcnr.cli.hub import fitting, with_hub
+from dcnr.cli.hub import with_hub
 from dcnr.errors import Unavailable, UnknownName
 from dcnr.huggingface import hub
 from dcnr.model.templates import gpt
+from dcnr.planning.memory import fitting
 from dcnr.session.recipe import FEATURES
 from tests.cli.test_nodes import node
 

@@ -13,9 +13,8 @@ from unittest.mock import MagicMock
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli.explain import _explain_step, _explain_vnode, _idle, _too_slow
 from dcnr.cli.main import app
-from dcnr.cli.plan import _span, placement_problem, read_pnodes
+from dcnr.cli.show.plan import _span
 from dcnr.client.description import is_data_parallel, plain_reasons
 from dcnr.errors import Refused, UnknownName
 from dcnr.ids import DatasetId, Epoch, Incarnation, LogIndex, PeerId, VNodeId
@@ -26,6 +25,9 @@ from dcnr.model.rewrite import TRAINING
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.orchestrator.placement.search import solve
+from dcnr.planning.candidates import read_pnodes
+from dcnr.planning.explanations import _explain_step, _explain_vnode, _idle, _too_slow
+from dcnr.planning.forecast import placement_problem
 from dcnr.protocol.messages import Capabilities, Location
 from dcnr.session.events import StepDone
 from dcnr.session.log import Author, Base, Entry, Kind, SessionState, Spot, placed
@@ -354,7 +356,9 @@ def test_a_session_is_explained_by_its_name(monkeypatch: pytest.MonkeyPatch) -> 
     network.__enter__.return_value.nodes.return_value = ()
     network.__enter__.return_value.session.side_effect = {"mine": MagicMock(**{"info.return_value": "its state"})}.get
     monkeypatch.setattr("dcnr.cli.explain.open_client", lambda given: network)
-    monkeypatch.setattr("dcnr.cli.explain._explain_vnode", lambda net, session, vnode: {"found": [session, vnode]})
+    monkeypatch.setattr(
+        "dcnr.planning.explanations._explain_vnode", lambda net, session, vnode: {"found": [session, vnode]}
+    )
     result = CliRunner().invoke(app, ["explain", "head", "--session", "mine", "--json"])
     assert json.loads(result.stdout) == {"found": ["its state", "head"]}
 

@@ -11,12 +11,12 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from dcnr.cli.explain import idle_remark
 from dcnr.config import LIMITS
 from dcnr.model.compatibility import offered
 from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.occupancy import idle_cores
+from dcnr.planning.remarks import idle_remark
 from dcnr.session.recipe import FEATURES, Recipe
 from tests import hub_server
 from tests.cli.test_nodes import node

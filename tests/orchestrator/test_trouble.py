@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from dcnr.cli.plan import placement_problem
 from dcnr.client.description import describe
 from dcnr.config import Limits
 from dcnr.flow import Flows
@@ -21,6 +20,7 @@ from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
+from dcnr.planning.forecast import placement_problem
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse

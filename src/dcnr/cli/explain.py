@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json as json_module
-from collections import Counter
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from itertools import pairwise
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -14,15 +10,12 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.nodes import gpu_of, group_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.plan import as_candidate, forecast, placement_problem, unfit_reason
-from dcnr.cli.remarks import idle_remark, session_models
 from dcnr.cli.show.output import Verbose, command, moment, print_fields, print_json, size
-from dcnr.errors import UnknownName, UsageError
+from dcnr.errors import UnknownName
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.ids import PeerId, VNodeId
-    from dcnr.protocol.messages import EventRecord, NodeInfo, SessionInfo
+    from dcnr.protocol.messages import NodeInfo
 
 
 @command
@@ -42,6 +35,7 @@ def explain(
     For a VNode: why it is on its PNode. For a PNode: what it hosts, and why. For a step: where it was computed, and how long it took.
     """
     from dcnr.membership.names import Names, name_of
+    from dcnr.planning.explanations import explain_in_session
 
     with open_client(network) as net:
         every = net.nodes()
@@ -49,7 +43,7 @@ def explain(
         named = [info for info in every if name_of(info) == subject]
         try:
             explanation = (
-                _explain_pnode(net, nodes[0]) if len(nodes) == 1 else _explain_in_session(net, session, subject)
+                _explain_pnode(net, nodes[0]) if len(nodes) == 1 else explain_in_session(net, session, subject)
             )
         except UnknownName:  # Names of machines come last, because they can be anything.
             if len(named) != 1:
@@ -76,16 +70,22 @@ def explain(
         )
 
 
-def _explain_in_session(net: Client, session: str | None, subject: str) -> dict[str, Any]:
-    """Explains a VNode or a step of the given session, or of the newest one."""
-    if session is not None:
-        chosen = net.session(session).info()
-    elif sessions := net.sessions():
-        chosen = sessions[-1]
-    else:
-        raise UnknownName("there is no session yet: create one with `dcnr train`")
-    found = _explain_step(net, chosen, int(subject)) if subject.isdecimal() else _explain_vnode(net, chosen, subject)
-    return found | {"idle": idle_remark(net, chosen)} if found.get("data_parallel") else found
+def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
+    from dcnr.planning.explanations import explain_pnode
+
+    threads = info.capabilities.threads
+    return {
+        "pnode": info.descriptor.peer,
+        "state": f"{info.colour}, heard {info.silent_s:.1f} s ago",
+        "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' * (threads != 1)}, "
+        f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
+        "gpu": gpu_of(info),
+        "group": group_of(info),
+        "free": size(info.memory_free_bytes),
+        "upload": upload_speed(info),
+        "hosts": ", ".join(entry.partition("/")[2] for entry in info.vnodes) or "nothing",
+        **explain_pnode(net, info),
+    }
 
 
 def _text(name: str, value: Any) -> str:
@@ -120,237 +120,3 @@ def _stage_text(stage: Mapping[str, Any]) -> str:
     if "measured_s" in stage:
         text += f", {stage['measured_s'] * 1e3:.2f} measured without links"
     return f"{text}, idle for {stage['idle']:.0%} of a step"
-
-
-def _expected(
-    net: Client, info: SessionInfo, spots: Mapping[VNodeId, PeerId], peer: str | None = None
-) -> dict[str, Any]:
-    """Predicted and measured times of a session's placement, for ``peer`` or for all PNodes. Empty if a PNode is away."""
-    from dcnr.orchestrator.placement.cost import predicted
-    from dcnr.session.record import Record
-
-    candidates = [as_candidate(node) for node in net.nodes()]
-    if not spots or not {c.peer for c in candidates}.issuperset(spots.values()):
-        return {}
-    recipe, (written, run) = Record.from_bytes(info.record).recipe, session_models(net, info)
-    prediction = forecast(run, recipe, spots, predicted(placement_problem(written, run, recipe, candidates), spots))
-    # The measurements belong to the newest placement.
-    measured = info.measured if spots == {place.vnode: place.peer for place in info.placement} else ()
-    for stage in prediction["stages"]:
-        times = [time.forward_s + time.backward_s for time in measured if time.peer == stage["pnode"]]
-        if times:
-            stage["measured_s"] = sum(times)
-    return {
-        "predicted_step_s": prediction["step_s"],
-        "bubble": prediction["bubble"],
-        "stages": [stage for stage in prediction["stages"] if peer in (None, stage["pnode"])],
-        "links": [link for link in prediction["links"] if peer in (None, link["from"], link["to"])],
-    }
-
-
-Events = list[tuple["EventRecord", dict[str, Any]]]
-"""Entries of the orchestrator's event log with their data, oldest first."""
-
-
-def _events(net: Client, *kinds: str) -> Events:
-    return [(record, json_module.loads(record.data)) for record in net.events() if record.kind in kinds]
-
-
-def _placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
-    """Placements of a session, oldest first, from the orchestrator's events, or from the log if these lack the current one,
-    because the orchestrator has restarted or another one placed the session."""
-    placements = [data for record, data in _events(net, "placed") if record.session == info.session]
-    return (
-        placements
-        if placements and placements[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement}
-        else _logged_placements(net, info)
-    )
-
-
-def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
-    """All placements in a session's log, oldest first, with fields of :class:`~dcnr.session.events.Placed`. Reading a long
-    log takes seconds."""
-    from dcnr.session.log import PLACING, Entry, Spot
-
-    placements = []
-    for entry in map(Entry.from_bytes, net.session(info.session).files().entries):
-        if entry.kind in PLACING:
-            folded, why = entry.body["folded"], entry.body.get("why", {})
-            vnodes = {vnode: Spot.from_json(spot).peer for vnode, spot in folded["placement"].items()}
-            placements.append(
-                {
-                    "index": entry.index,
-                    "base_step": folded["base"][0],
-                    "vnodes": vnodes,
-                    "why": {vnode: why[peer] for vnode, peer in vnodes.items() if peer in why},
-                }
-            )
-    return placements
-
-
-def _is_data_parallel(placing: Mapping[str, Any]) -> bool:
-    from dcnr.client.description import is_data_parallel
-
-    return is_data_parallel(placing.get("why", {}))
-
-
-def _why(placing: Mapping[str, Any], vnode: str) -> str:
-    unknown = f"the reason is not in log entry {placing['index']}, which an older version of DCNR wrote"
-    return str(placing["why"].get(vnode, unknown))
-
-
-def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
-    from dcnr.ids import VNodeId
-    from dcnr.model.rewrite import computed_in
-    from dcnr.model.types import nearest
-
-    vnode, held = VNodeId(name), {place.vnode: place.peer for place in info.placement}
-    inside = ""
-    if vnode not in held:
-        written, run = session_models(net, info)
-        if vnode not in run.vnodes:
-            absorbed = computed_in(written, run)
-            if vnode not in absorbed:
-                known = tuple(sorted({*run.vnodes, *absorbed}))
-                raise UnknownName(
-                    f"unknown VNode {vnode!r} in session {info.session[:8]}: expected {nearest(vnode, known)}"
-                )
-            vnode, rewrite = absorbed[vnode]
-            inside = f"{name} is computed inside {vnode} (rewrite {rewrite})"
-        if vnode not in held:
-            why = _waits(info) + ", and has never been placed"
-            return {"vnode": vnode, "computed_inside": inside, "session": info.session, "pnode": "", "why": why}
-    placings = _placements(net, info)
-    last, hosts = placings[-1], [placing["vnodes"].get(vnode) for placing in placings]
-    explanation = {
-        "vnode": vnode,
-        "computed_inside": inside,
-        "session": info.session,
-        "pnode": held[vnode],
-        "since_log_entry": last["index"],
-        "why": _why(last, vnode),
-        "loaded_from": f"the checkpoint of step {last['base_step']}" if last["base_step"] else "its initial weights",
-        "moves": sum(a != b for a, b in pairwise(hosts)),
-        "data_parallel": _is_data_parallel(last),
-    }
-    if info.state == "waiting":
-        # Its previous place does not say where it will be.
-        return explanation | {"pnode": "", "was_on": held[vnode], "why": _waits(info)}
-    return explanation | _expected(net, info, held, held[vnode])
-
-
-def _waits(info: SessionInfo) -> str:
-    state = "waits" if info.state == "waiting" else f"is {info.state}"
-    return f"session {info.session[:8]} {state}" + f": {info.reason}" * bool(info.reason)
-
-
-def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
-    peer, here = info.descriptor.peer, {entry.partition("/")[0] for entry in info.vnodes}
-    lost = [data["reason"] for _, data in _events(net, "pnode_lost") if data["peer"] == peer]
-    sessions = net.sessions()
-    runs = [run for run in sessions if run.session in here]
-    why, data_parallel = {}, []
-    for run in runs:
-        last = _placements(net, run)[-1]
-        data_parallel.append(_is_data_parallel(last))
-        mine = [vnode for vnode, host in last["vnodes"].items() if host == peer]
-        if mine:  # Otherwise its VNodes have just moved.
-            why[run.session] = _why(last, mine[0])
-    expected = [_expected(net, run, {place.vnode: place.peer for place in run.placement}, peer) for run in runs]
-    threads, contributed = info.capabilities.threads, {one.session for one in info.contributions}
-    return {
-        "pnode": peer,
-        "state": f"{info.colour}, heard {info.silent_s:.1f} s ago",
-        "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' * (threads != 1)}, "
-        f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
-        "gpu": gpu_of(info),
-        "group": group_of(info),
-        "free": size(info.memory_free_bytes),
-        "upload": upload_speed(info),
-        "hosts": ", ".join(entry.partition("/")[2] for entry in info.vnodes) or "nothing",
-        "why": "; ".join(f"session {session[:8]}: {reason}" for session, reason in sorted(why.items()))
-        or ("" if info.vnodes or info.contributions else _too_slow(net, info, sessions) or _idle(info, sessions)),
-        "microbatches": "; ".join(f"session {one.session[:8]}: {one.state}" for one in info.contributions),
-        "idle": "; ".join(filter(None, (idle_remark(net, run) for run in sessions if run.session in contributed))),
-        "lost": "; ".join(lost),
-        "data_parallel": bool(runs) and all(data_parallel),
-        "stages": [stage for each in expected for stage in each.get("stages", ())],
-        "links": [link for each in expected for link in each.get("links", ())],
-    }
-
-
-def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:
-    """Describes the running sessions that would use a PNode if all connections were local, but not at their real bandwidth."""
-    from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Problem
-    from dcnr.orchestrator.placement.search import solve
-    from dcnr.session.record import Record
-
-    def uses(problem: Problem) -> bool:
-        solution = solve(problem)
-        return not isinstance(solution, str) and info.descriptor.peer in solution.stages
-
-    if not info.upload_source or unfit_reason(info):
-        return ""
-    nodes, reasons = [node for node in net.nodes() if not unfit_reason(node)], []
-    for run in sessions:
-        if run.state != "running":
-            continue
-        hosts = {place.peer for place in run.placement}
-        # The memory of its hosts is not free, because the session itself uses it.
-        offers = [
-            replace(node, memory_free_bytes=node.capabilities.memory_bytes) if node.descriptor.peer in hosts else node
-            for node in nodes
-        ]
-        problem = placement_problem(
-            *session_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers)
-        )
-        local = tuple(replace(one, link_bytes_per_s=LINK_BYTES_PER_S) for one in problem.candidates)
-        if uses(replace(problem, candidates=local)) and not uses(problem):
-            reasons.append(
-                f"the connections are too slow for session {run.session[:8]}: sending tensors would cost more time than this PNode saves"
-            )
-    return "; ".join(reasons)
-
-
-def _idle(info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:
-    if unfit := unfit_reason(info):
-        return unfit
-    waiting = [_waits(session) for session in sessions if session.state == "waiting"]
-    return "; ".join(waiting) or "no running session needs it, or using it would not make the slowest stage faster"
-
-
-def _explain_step(net: Client, info: SessionInfo, step: int) -> dict[str, Any]:
-    from dcnr.session.events import StepDone
-
-    if not 1 <= step <= info.step:
-        raise UsageError(f"step {step} of session {info.session[:8]}: unknown step; {info.step} steps are done")
-    event = next(e for e in net.session(info.session).events(step - 1) if isinstance(e, StepDone) and e.step == step)
-    placed: dict[str, Any] = {}
-    before_unix_s = done_unix_s = None
-    for record, data in _events(net, "placed", "step_done"):
-        if record.session == info.session and record.kind == "placed":
-            placed = data
-        elif record.session == info.session and data["step"] == step - 1:
-            before_unix_s = record.unix_s
-        elif record.session == info.session and data["step"] == step:
-            done_unix_s = record.unix_s
-            break
-    if done_unix_s is None or not placed:
-        # The orchestrator has restarted since, and only has the events since then.
-        placed = next((entry for entry in reversed(_logged_placements(net, info)) if entry["base_step"] < step), {})
-    hosts = Counter(placed.get("vnodes", {}).values())
-    return {
-        "step": step,
-        "session": info.session,
-        "loss": event.loss,
-        "learning_rate": event.learning_rate,
-        "gradient_scale": event.grad_scale,
-        "tokens": event.tokens,
-        "data_parallel": _is_data_parallel(placed),
-        "done_unix_s": done_unix_s,
-        "measured_step_s": done_unix_s - before_unix_s if done_unix_s and before_unix_s else None,
-        "placement": f"log entry {placed['index']}: "
-        + ", ".join(f"{count} VNodes on {host[:12]}" for host, count in sorted(hosts.items()))
-        if placed
-        else "",
-    } | _expected(net, info, placed.get("vnodes", {}))

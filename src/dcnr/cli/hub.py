@@ -12,8 +12,6 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
-from dcnr.cli.plan import GRADIENT_BITS, as_candidate, inference_bytes, inference_fit, placement_problem, unfit_reason
-from dcnr.cli.plan_inputs import ASSUMED_TOKENS
 from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
@@ -252,6 +250,7 @@ def _ask(question: str, yes: bool) -> None:
 def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """Returns the summary of a model that is shown before downloading its remaining ``left`` bytes."""
     from dcnr.model.analysis import analyse
+    from dcnr.planning.memory import fitting
 
     parameters = sum(p.elements for info in analyse(definition).vnodes.values() for p in info.parameters)
     cached = on_hub.size_bytes - left
@@ -262,43 +261,4 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[Nod
         "license": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
         **fitting(definition, nodes),
-    }
-
-
-def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
-    """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
-    from dcnr.model.analysis import analyse
-    from dcnr.model.lora import LoRA
-    from dcnr.model.positions import declared_length
-    from dcnr.model.rewrite import TRAINING, rewritten
-    from dcnr.orchestrator.placement.cost import need_of
-    from dcnr.orchestrator.placement.refusals import memory_saving_hint
-    from dcnr.orchestrator.placement.search import solve, updating_bytes
-    from dcnr.session.recipe import Recipe
-
-    written = analyse(definition)
-    candidates = [as_candidate(info) for info in nodes if not unfit_reason(info)]
-    free = sorted(candidate.memory_bytes for candidate in candidates)
-
-    def training(recipe: Recipe, how: str) -> str:
-        run = rewritten(written, (*TRAINING, *recipe.rewrites))
-        problem = placement_problem(written, run, recipe, candidates)
-        everything = tuple(run.vnodes)
-        need = updating_bytes(problem, everything) if recipe.gradient_bits else need_of(problem, everything, 1)
-        if free and need_of(problem, everything, 1) > sum(free):
-            trains = f"no: the connected PNodes have {size(sum(free))}{memory_saving_hint(problem)}"
-        elif isinstance(answer := solve(problem), str):
-            trains = f"no: {answer}"
-        elif recipe.gradient_bits and not answer.data_parallel:
-            trains = "the connected PNodes can train it as a pipeline"
-        else:
-            trains = "the connected PNodes have that"
-        return f"{size(need)} {how}; {trains}"
-
-    tokens = min(declared_length(definition), ASSUMED_TOKENS)
-    lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
-    return {
-        **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
-        "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
-        "to train": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
     }

@@ -14,8 +14,6 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.plan import as_candidate, unfit_reason
-from dcnr.cli.remarks import mixed_remark
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, command, moment, print_json, print_table, printable, say, size, warn
 from dcnr.errors import UsageError
@@ -183,8 +181,10 @@ def nodes(
 def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:
     """Returns the advice for each running session that would be faster with ``--exact mixed``."""
     from dcnr.orchestrator.placement.numeric_classes import are_alike
+    from dcnr.planning.candidates import usable
+    from dcnr.planning.remarks import mixed_remark
 
-    if are_alike([as_candidate(info) for info in infos if not unfit_reason(info)]):
+    if are_alike(usable(infos)):
         return []
     running = (run for run in net.sessions() if run.state == "running")
     return [advice for run in running if (advice := mixed_remark(net, run))]

@@ -25,7 +25,6 @@ from dcnr.cli.options import (
     YesOption,
 )
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, parse_names, read_model
-from dcnr.cli.remarks import idle_remark, mixed_remark
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
@@ -170,6 +169,7 @@ def train(
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.model.node_type import PRECISIONS
+    from dcnr.planning.remarks import idle_remark, mixed_remark
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
 

@@ -1,4 +1,4 @@
-"""Sizes as users type them."""
+"""Sizes and durations as users type and read them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,24 @@ def parse_size(text: str, what: str = "a size") -> int:
     match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([kmgt]?)i?b?\s*", text.lower())
     if match is None:
         raise UsageError(f"{what} is a number with an optional unit K, M, G or T, found {text!r}")
-    size = float(match[1]) * UNITS[match[2]]
-    if size >= LIMITS.integer_most:
+    count = float(match[1]) * UNITS[match[2]]
+    if count >= LIMITS.integer_most:
         raise UsageError(f"{what} must be less than {LIMITS.integer_most // UNITS['t']}T, found {text!r}")
-    return int(size)
+    return int(count)
+
+
+def size(count: float) -> str:
+    """Format a number of bytes in binary units."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if abs(count) < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} TiB"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in its two largest units."""
+    whole = int(seconds)
+    parts = ((whole // 86400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "min"), (whole % 60, "s"))
+    first = next((i for i, (count, _) in enumerate(parts) if count), len(parts) - 1)
+    return " ".join(f"{count} {unit}" for count, unit in parts[first : first + 2])

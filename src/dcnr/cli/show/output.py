@@ -14,6 +14,8 @@ import typer
 
 from dcnr.errors import DCNRError, UsageError
 from dcnr.runtime.terminal import escape_controls, strip_controls
+from dcnr.system.sizes import duration as duration
+from dcnr.system.sizes import size as size
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -193,15 +195,6 @@ def command(function: Callable[P, None]) -> Callable[P, None]:
     return guarded
 
 
-def size(count: float) -> str:
-    """Format a number of bytes in binary units."""
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if abs(count) < 1024:
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} TiB"
-
-
 def moment(unix_s: float) -> str:
     """Format a time in this machine's time zone."""
     return time.strftime("%Y-%m-%d %H:%M:%S %z", time.localtime(unix_s))
@@ -214,11 +207,3 @@ def number(count: float) -> str:
             return f"{count:.3g}{unit}" if unit else f"{count:.0f}"
         count /= 1000
     return f"{count:.3g} E"
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in its two largest units."""
-    whole = int(seconds)
-    parts = ((whole // 86400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "min"), (whole % 60, "s"))
-    first = next((i for i, (count, _) in enumerate(parts) if count), len(parts) - 1)
-    return " ".join(f"{count} {unit}" for count, unit in parts[first : first + 2])

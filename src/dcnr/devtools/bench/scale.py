@@ -15,7 +15,6 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from dcnr.cli.plan import as_candidate, placement_problem
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.data.text import python_corpus
@@ -26,6 +25,8 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement.data_parallel import step_estimator
+from dcnr.planning.candidates import as_candidate
+from dcnr.planning.forecast import placement_problem
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.runtime.switch import Switch

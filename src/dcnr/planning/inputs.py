@@ -1,25 +1,27 @@
-"""Finds the model and measures the data that ``dcnr plan`` is asked about. It uploads nothing, and downloads no weights."""
+"""Finds the model and measures the data of a plan. It uploads nothing, and downloads no weights."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from dcnr.cli.parsing import read_network
-from dcnr.cli.show.progress import progress_bar
+from dcnr.client.blocking import Client
 from dcnr.client.defaults import DataSize
-from dcnr.errors import Unavailable, UnknownName, UsageError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dcnr.client.blocking import Client
-    from dcnr.client.train_options import TrainOptions
-    from dcnr.model.network import Network
-    from dcnr.session.dataset import Manifest
-    from dcnr.session.recipe import Recipe
-    from dcnr.session.release import Release
+from dcnr.client.fitting import BYTE_TOKENS, is_files
+from dcnr.client.numbering import with_limit
+from dcnr.client.ports import ReadOptions
+from dcnr.client.train_options import TrainOptions
+from dcnr.errors import Unavailable, UnknownName, Unreachable, UsageError
+from dcnr.model.analysis import analyse
+from dcnr.model.io.yaml_file import load_analysed
+from dcnr.model.metrics import predicts_tokens
+from dcnr.model.network import Network
+from dcnr.model.positions import declared_length
+from dcnr.session.dataset import Manifest
+from dcnr.session.fit import fitted
+from dcnr.session.recipe import Recipe
+from dcnr.session.release import Release, tokenizer_of
 
 ASSUMED_EXAMPLES, ASSUMED_TOKENS = 1000, 512
 """The dataset that is assumed without ``--data``."""
@@ -50,12 +52,10 @@ class PlannedData:
 
 def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) -> PlannedModel:
     """Finds a model file, a model or release of the network, or a model on the hub. ``offline``: there may be no network."""
-    from dcnr.errors import Unreachable
     from dcnr.huggingface.hub import hub_name
-    from dcnr.model.analysis import analyse
 
     if Path(name).is_file():
-        return PlannedModel(written=read_network(Path(name)))
+        return PlannedModel(written=load_analysed(Path(name)))
     on_hub = None if Path(name).suffix in (".yaml", ".yml") or not hub_name(name)[0] else hub_name(name)
     try:
         net = connect()
@@ -82,7 +82,6 @@ def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) ->
 def _from_hub(name: str, revision: str) -> PlannedModel:
     from dcnr.huggingface import hub
     from dcnr.huggingface.importing import read_description
-    from dcnr.model.analysis import analyse
 
     try:
         on_hub = hub.find(name, revision)
@@ -96,16 +95,13 @@ def _from_hub(name: str, revision: str) -> PlannedModel:
     )
 
 
-def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[], Client]) -> PlannedData:
+def planned_data(
+    model: PlannedModel,
+    options: TrainOptions,
+    connect: Callable[[], Client],
+    on_progress: Callable[[str, int, int], None] | None = None,
+) -> PlannedData:
     """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset."""
-    from dcnr.client.fitting import BYTE_TOKENS, is_files
-    from dcnr.client.numbering import with_limit
-    from dcnr.client.ports import ReadOptions
-    from dcnr.model.metrics import predicts_tokens
-    from dcnr.model.positions import declared_length
-    from dcnr.roles.client import TOOLKIT
-    from dcnr.session.dataset import Manifest
-    from dcnr.session.release import tokenizer_of
 
     source, length = str(options.data), options.context or declared_length(model.written.definition)
     if not source:
@@ -118,6 +114,8 @@ def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[
         except UnknownName:
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
     else:
+        from dcnr.roles.client import TOOLKIT
+
         reading = ReadOptions(
             tokenizer=f"bpe:{max(tokenizer_of(model.written.definition, '').vocab, BYTE_TOKENS)}",
             chat_columns=options.columns or {},
@@ -126,10 +124,9 @@ def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[
             generation={} if model.release is None else model.release.generation,
             release=model.release,
         )
-        with progress_bar() as progress:
-            prepared = TOOLKIT.prepare(
-                source, with_limit(reading, model.written.definition), progress or (lambda *_: None)
-            )
+        prepared = TOOLKIT.prepare(
+            source, with_limit(reading, model.written.definition), on_progress or (lambda *_: None)
+        )
         manifest = Manifest.from_bytes(prepared.manifest)
     size = DataSize.of(manifest, length if manifest.kind == "text" else 0)
     return PlannedData(size=size, manifest=manifest, stored=stored)
@@ -137,7 +134,6 @@ def planned_data(model: PlannedModel, options: TrainOptions, connect: Callable[[
 
 def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:
     """Returns the recipe that ``dcnr train`` would choose. Without LoRA and without a length, it has one step."""
-    from dcnr.session.fit import fitted
 
     if options.lora is None and options.steps is None and options.epochs is None:
         options = replace(options, steps=1)

@@ -1,0 +1,159 @@
+"""The tables of ``dcnr plan``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from dcnr.cli.show.output import duration, number, print_fields, print_table, say, size
+from dcnr.ids import PeerId, VNodeId
+
+if TYPE_CHECKING:
+    from dcnr.membership.names import Names
+    from dcnr.planning.inputs import PlannedData
+    from dcnr.planning.training import Plan
+    from dcnr.session.recipe import Recipe
+
+CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at a time, and what messages cost is not counted"
+NOT_WITH_TWINS = (
+    "not with --redundancy 2, which computes the stages of a pipeline twice; without it, gradient sums are audited"
+)
+DELAY_GAIN = 1.25
+"""Minimum speedup for which ``--delay 1`` is suggested; a smaller one is not worth the higher loss."""
+UNUSED_SHOWN = 5
+
+
+def print_pipeline(
+    plan: Plan, data_parallel: Mapping[str, Any] | None, names: Names, remarks: Mapping[str, str]
+) -> None:
+    """Prints the stages and links of a pipeline, its comparison with the forecast ``data_parallel``, and ``remarks``."""
+    from dcnr.model.metrics import predicts_tokens
+
+    run, recipe, prediction, window = plan.problem.network, plan.recipe, plan.pipeline, plan.placement.window
+    unit, key = ("tokens", "tokens_per_s") if predicts_tokens(run) else ("examples", "rows_per_s")
+    print_fields(
+        {
+            "model": f"{run.definition.name}, {run.id[:12]}",
+            "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[key])} {unit}/s",
+            "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
+            "window": f"{window} microbatch{'es' * (window > 1)} in flight",
+            "data-parallel": NOT_WITH_TWINS if plan.problem.twins else _advice(data_parallel, prediction, recipe),
+            **remarks,
+            **({"caution": CAUTION} if prediction["underestimated"] else {}),
+        }
+    )
+    say("")
+    order = {vnode: index for index, vnode in enumerate(run.order)}
+    print_table(
+        ("pnode", "vnodes", "ms/microbatch", "on links", "idle", "why"),
+        (
+            (
+                " and ".join(names.of(peer[:16]) for peer in (stage["pnode"], stage.get("twin", "")) if peer),
+                _span(stage["vnodes"], order),
+                f"{stage['seconds'] * 1e3:.2f}",
+                f"{stage['links_s'] * 1e3:.2f}",
+                f"{stage['idle']:.0%}",
+                stage["why"],
+            )
+            for stage in prediction["stages"]
+        ),
+        brief=5,
+    )
+    if prediction["links"]:
+        say("")
+        links = prediction["links"]
+        rows = ((names.of(one["from"][:16]), names.of(one["to"][:16]), size(one["bytes_per_step"])) for one in links)
+        print_table(("from", "to", "bytes/step"), rows)
+
+
+def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any], recipe: Recipe) -> str:
+    """Returns the speed of data-parallel training relative to the pipeline, and the batch from which it pays if this one is too small."""
+    if data_parallel is None:
+        return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
+    count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
+    gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
+    speed = f"{gain:.2f} times as fast on {best} PNode{'s' * (best > 1)} with --gradient-bits {data_parallel['gradient_bits']}"
+    if not count:
+        return f"{speed}; never clearly faster than a pipeline without bubbles"
+    if count > recipe.microbatches:
+        return f"{speed}; clearly faster than a pipeline without bubbles from --microbatches {count} --batch-size {count * recipe.rows} on"
+    return (
+        f"{speed}{f', {delayed:.2f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
+        f"each sends {size(data_parallel['bytes_per_pnode_and_step'])} in a step"
+    )
+
+
+def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:
+    """Formats VNodes as ``3: embedder, head to loss``: their count, then their names, with consecutive ones as a range."""
+    spans: list[list[VNodeId]] = []
+    for vnode in vnodes:
+        if spans and order[spans[-1][-1]] + 1 == order[vnode]:
+            spans[-1].append(vnode)
+        else:
+            spans.append([vnode])
+    shown = ", ".join(span[0] if len(span) == 1 else f"{span[0]} to {span[-1]}" for span in spans)
+    return shown if len(vnodes) == 1 else f"{len(vnodes)}: {shown}"
+
+
+def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, names: Names, more: dict[str, str]) -> None:
+    """Prints the result of :func:`~dcnr.planning.session.session_forecast`, and ``more`` fields."""
+    pnodes, store, home = found["pnodes"], found["store_bytes"], found["home_bytes"]
+    working = sum(one["microbatches"] > 0 for one in pnodes)
+    strategy = "data-parallel" if found["data_parallel"] else "pipeline-parallel"
+    examples = f"{data.size.train:,} examples" + f" of {data.size.mean_tokens:,.0f} tokens" * bool(
+        data.size.mean_tokens
+    )
+    if data.size.chat:
+        examples += f" on average, the longest has {recipe.context:,}"
+    parts = {"for the weights to reach the PNodes": found["base_s"], "for evaluations": found["evaluation_s"]}
+    step_s, count = found["step_s"], recipe.microbatches
+    fields = {
+        "model": f"{found['model']}, {number(found['parameters'])} parameters",
+        "LoRA": recipe.lora and f"{recipe.lora}: {number(found['trained_parameters'])} trained parameters",
+        "data": examples + " (assumed: --data measures yours)" * (data.manifest is None),
+        "steps": f"{recipe.steps:,} of {recipe.batch_size} examples in {count} microbatch{'es' * (count > 1)}",
+        "training": f"{strategy} on {working} PNode{'s' * (working > 1)}"
+        + (f"; {found['why'].partition('; ')[2]}" if recipe.gradient_bits and not found["data_parallel"] else ""),
+        "step": f"{_step_time(step_s)} predicted"
+        + f", {number(found['tokens_per_s'])} tokens/s" * bool(data.size.mean_tokens)
+        + (f"; each PNode sends {size(sent)}" if (sent := found["bytes_per_pnode_and_step"]) else ""),
+        "time": f"{duration(found['total_s'])} in all"
+        + "".join(f"; {duration(seconds)} {what}" for what, seconds in parts.items() if seconds >= 1),
+        "memory": f"up to {size(max(one['memory_bytes'] for one in pnodes))} on a PNode",
+        "store": f"{size(sum(store.values()))} more: {_parts(store)}",
+        "PNode home": f"up to {size(sum(home.values()))}: {_parts(home)}",
+        "machines": found["machines_most"]
+        and f"the batch can occupy {count} core{'s' * (count > 1)}, so at most {count} machine{'s' * (count > 1)}: a microbatch has one thread",
+        "idle": found["idle"],
+        "unused": "; ".join(
+            f"{names.of(PeerId(peer[:16]))}: {why}" for peer, why in [*found["unused"].items()][:UNUSED_SHOWN]
+        ),
+        **more,
+        "caution": not all(one["trusted"] for one in pnodes)
+        and "a step in which untrusted PNodes are audited takes about twice as long, and new ones always are",
+    }
+    print_fields({name: text for name, text in fields.items() if text})
+    say("")
+    print_table(
+        ("pnode", "threads", "microbatches", "memory", "free"),
+        (
+            (
+                names.of(PeerId(one["pnode"][:16])),
+                f"{one['threads']}"
+                + f" of {one['threads_offered']}, for lack of memory" * (one["threads"] < one["threads_offered"])
+                + " and its GPU" * one["gpu"],
+                one["microbatches"],
+                size(one["memory_bytes"]),
+                size(one["free_bytes"]),
+            )
+            for one in pnodes
+        ),
+    )
+
+
+def _step_time(seconds: float) -> str:
+    return f"{seconds * 1e3:.1f} ms" if seconds < 1 else f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
+
+
+def _parts(sizes: dict[str, int]) -> str:
+    return ", ".join(f"{name} {size(count)}" for name, count in sizes.items() if count)

@@ -1,0 +1,113 @@
+"""The PNodes that a plan may use: those of a network, or hypothetical ones from a file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+import yaml
+
+from dcnr.errors import UsageError
+from dcnr.ids import PeerId
+from dcnr.model.file_encoding import decoded
+from dcnr.model.invisible import cleaned
+from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, candidate
+from dcnr.protocol.messages import NodeInfo
+from dcnr.system.sizes import duration, parse_size
+
+PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link", "gpu_gflops", "gpu_memory")
+USABLE = ("green", "yellow")
+
+
+def read_pnodes(file: Path) -> tuple[Candidate, ...]:
+    """Read the hypothetical PNodes of ``dcnr plan --pnodes``: YAML entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
+
+    try:
+        text = decoded(file.read_bytes())
+    except (OSError, UnicodeDecodeError) as error:
+        raise UsageError(f"{file}: {error}") from error
+    try:
+        return _parse_pnodes(file, text)
+    except UsageError as error:
+        visible, invisibles = cleaned(text)
+        if not invisibles:
+            raise
+        _parse_pnodes(file, visible)  # Its errors have another cause.
+        raise UsageError("\n".join(one.message(file) for one in invisibles)) from error
+
+
+def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
+
+    try:
+        entries = yaml.safe_load(text)
+    except (ValueError, RecursionError, yaml.YAMLError) as error:
+        raise UsageError(f"{file}: {' '.join(str(error).split())}") from error
+    if not isinstance(entries, list) or not entries:
+        raise UsageError(f"{file}: expected a list of {{name, memory, gflops}}")
+    candidates: dict[str, Candidate] = {}
+    for number, entry in enumerate(entries, start=1):
+        where = f"{file}: PNode {number}"
+        if not isinstance(entry, dict):
+            raise UsageError(f"{where}: found {entry!r}, expected {{name, memory, gflops}}")
+        for key in entry:
+            if key not in PNODES_KEYS:
+                raise UsageError(f"{where}: unknown key {key!r}, expected one of {', '.join(PNODES_KEYS)}")
+        name, gflops = str(entry.get("name", f"pnode-{number}")), entry.get("gflops")
+        if "memory" not in entry or not isinstance(gflops, int | float) or not 0 < gflops < float("inf"):
+            raise UsageError(f"{where}: found {entry}, expected a memory (2GiB) and gflops above 0")
+        threads = entry.get("threads", 1)
+        if type(threads) is not int or threads < 1:
+            raise UsageError(f"{where}: found threads {threads!r}, expected an integer above 0")
+        link = parse_size(str(entry["link"])) if "link" in entry else LINK_BYTES_PER_S
+        if link < 1:
+            raise UsageError(f"{where}: found link {entry['link']!r}, expected bytes per second (100M) above 0")
+        gpu_gflops = entry.get("gpu_gflops", 0)
+        if not isinstance(gpu_gflops, int | float) or not 0 <= gpu_gflops < float("inf"):
+            raise UsageError(f"{where}: found gpu_gflops {gpu_gflops!r}, expected a number above 0")
+        if bool(gpu_gflops) != ("gpu_memory" in entry):
+            raise UsageError(f"{where}: a GPU needs both gpu_gflops and gpu_memory (8GiB)")
+        if name in candidates:
+            raise UsageError(f"{where}: the name {name!r} is used twice")
+        candidates[name] = Candidate(
+            peer=PeerId(name),
+            # The number of threads changes the order of sums, and thereby the bits.
+            numeric_class=str(entry.get("numeric_class", f"{threads} thr")),
+            # A data-parallel contributor computes each microbatch with one thread.
+            contributing_class=str(entry.get("numeric_class", "1 thr")),
+            gflops=float(gflops),
+            threads=threads,
+            memory_bytes=parse_size(str(entry["memory"])),
+            link_bytes_per_s=link,
+            gpu_gflops=float(gpu_gflops),
+            gpu_bytes=parse_size(str(entry.get("gpu_memory", 0))),
+        )
+    return tuple(candidates.values())
+
+
+def as_candidate(info: NodeInfo) -> Candidate:
+
+    found = candidate(
+        info.descriptor.peer,
+        info.capabilities,
+        info.memory_free_bytes,
+        trusted=not info.untrusted,
+        upload_bytes_per_s=info.upload_bytes_per_s,
+    )
+    return replace(found, operator=info.operator)
+
+
+def unfit_reason(info: NodeInfo) -> str:
+    """Returns the reason why no session can place anything new on a PNode, or '' if it is usable."""
+    if info.quarantine:
+        return f"it is quarantined for {duration(info.quarantine_s)}: {info.quarantine}"
+    if info.excluded:
+        return "it is excluded from the community"
+    if info.colour not in USABLE:
+        return f"it is {info.colour}: nothing is placed on it"
+    return "it is paused, drained or about to end: nothing is placed on it" if info.leaving else ""
+
+
+def usable(nodes: Iterable[NodeInfo]) -> list[Candidate]:
+    """The PNodes on which a session can be placed, with their free memory."""
+    return [as_candidate(info) for info in nodes if not unfit_reason(info)]
