@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from dcnr.orchestrator.session.phase import CHANGES, ENDED, ONGOING, Phase
+from dcnr.orchestrator.phase import CHANGES, ENDED, ONGOING, Phase
 from tests.sources import ROOT
 
 PAGE = ROOT / "docs" / "design" / "session-owner.md"

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.orchestrator.audit.corrections import Corrections
+from dcnr.orchestrator.session.corrections import Corrections
 
 
 @pytest.mark.parametrize(

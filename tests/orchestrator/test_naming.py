@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dcnr.errors import UnknownName
-from dcnr.orchestrator.requests.naming import find_id
+from dcnr.orchestrator.naming import find_id
 
 KNOWN = ["aaaa1111", "aaaa2222", "bbbb3333", "cc"]
 

@@ -12,7 +12,7 @@ from dcnr.config import Limits
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Entry, manifest_key

@@ -32,8 +32,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ModelVersion
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState

@@ -23,9 +23,9 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forward import Read
 from dcnr.orchestrator.inference.request_queue import ATTEMPTS
 from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.search import solve
-from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState

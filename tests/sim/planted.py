@@ -20,7 +20,7 @@ PIPELINE, UPDATES, SNAPSHOTS = (
 )
 OUTBOX = "dcnr.pnode.pipeline.outbox"
 WORK, ADDING = "dcnr.orchestrator.data_parallel.assignment", "dcnr.orchestrator.data_parallel.reduction"
-OWNER, STEP, EFFECTS = "dcnr.orchestrator.session.owner", "dcnr.orchestrator.steps.step", "dcnr.orchestrator.effects"
+OWNER, STEP, EFFECTS = "dcnr.orchestrator.owner", "dcnr.orchestrator.steps.step", "dcnr.orchestrator.effects"
 COMMITS, MARKS, MOVES = (
     "dcnr.orchestrator.steps.commits",
     "dcnr.orchestrator.steps.peer_snapshots",

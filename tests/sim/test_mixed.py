@@ -9,7 +9,7 @@ import pytest
 from dcnr import Graph
 from dcnr.devtools.sim import Only, Patch, data_parallel, run_seed
 from dcnr.devtools.sim.world import World
-from dcnr.orchestrator.audit.data_parallel import step_audit
+from dcnr.orchestrator.data_parallel.audit import step_audit
 from dcnr.pnode.data_parallel import tasks
 from tests.sim.test_untrusted import community, events, finished, results
 

@@ -12,8 +12,8 @@ from dcnr.devtools.sim.world import World
 from dcnr.machine import Pause
 from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.findings import AuditFindings
+from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.step import DataParallelStep
 from tests.sim.test_auditors import calm
 from tests.sim.test_untrusted import community

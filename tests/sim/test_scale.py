@@ -12,8 +12,8 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.data_parallel import step_estimator
-from dcnr.orchestrator.session.owner import Owner
 from dcnr.session.recipe import Recipe
 
 PATIENCE_S = 600.0

@@ -13,8 +13,8 @@ from dcnr.devtools.sim import Patch, data_parallel, run_seed
 from dcnr.devtools.sim.compute import NAN
 from dcnr.devtools.sim.world import World
 from dcnr.machine import Compute, Retain, Send
-from dcnr.orchestrator.audit.data_parallel import step_audit
-from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.audit import step_audit
+from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.step import DataParallelStep
 from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.data_parallel import tasks

@@ -39,8 +39,8 @@ from dcnr.membership.community import ENTRY, Community
 from dcnr.membership.identity import Signer, Verify, sign
 from dcnr.membership.roster import Roster
 from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.phase import OnPhase
 from dcnr.orchestrator.placement.problem import Placement, Problem
-from dcnr.orchestrator.session.phase import OnPhase
 from dcnr.protocol import messages as m
 from dcnr.session import tokens
 from dcnr.session.dataset import Manifest, manifest_key

@@ -12,8 +12,8 @@ from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.requests.releases import StoredReleases
-from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_key, manifest_key

@@ -9,9 +9,9 @@ from dcnr.membership.roster import Node
 from dcnr.model.memory import mb
 from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.session.eligibility import missing_software
-from dcnr.orchestrator.session.owner import Owner
-from dcnr.orchestrator.session.phase import ENDED, Phase
 
 
 def why_idle(

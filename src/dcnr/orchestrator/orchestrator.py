@@ -47,13 +47,13 @@ from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
-from dcnr.orchestrator.audit.inference import ResponseAudits
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.homes import Homes
+from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.overview import Overview, overview
@@ -61,11 +61,11 @@ from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.passing.tracker import WeightTracker
+from dcnr.orchestrator.phase import OnPhase
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.followers import Followers
-from dcnr.orchestrator.session.phase import OnPhase
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage

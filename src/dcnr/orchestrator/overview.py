@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from dcnr.ids import SessionId
-from dcnr.orchestrator.session.owner import Owner
-from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.phase import Phase
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

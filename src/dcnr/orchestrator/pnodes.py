@@ -18,9 +18,9 @@ from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.naming import find_id
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.requests.naming import find_id
-from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.phase import Phase
 from dcnr.protocol import messages as m
 from dcnr.session.tokens import SECRET_BYTES_MOST
 

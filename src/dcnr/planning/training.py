@@ -9,10 +9,10 @@ from typing import Any
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.orchestrator.audit.pipeline.twins import paired
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, fill_of
 from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.placement.twins import paired
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
 from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.memory import inference_bytes, inference_fit

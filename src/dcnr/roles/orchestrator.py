@@ -318,7 +318,7 @@ def _on_lan(security: Security | None, hub: LinkHub) -> contextlib.AbstractAsync
 
 async def _unfinished(calls: ClientCalls, dataset: str) -> list[str]:
     """Unfinished sessions that read ``dataset``, in the order of their creation."""
-    from dcnr.orchestrator.session.phase import ENDED
+    from dcnr.orchestrator.phase import ENDED
 
     reply = await calls.call(SessionQuery())
     if not isinstance(reply, SessionList):

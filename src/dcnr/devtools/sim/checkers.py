@@ -22,7 +22,7 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Flow, Sleep
 from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
 from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
-from dcnr.orchestrator.session.phase import Phase, allowed
+from dcnr.orchestrator.phase import Phase, allowed
 from dcnr.orchestrator.steps.step import done_before
 from dcnr.pnode.fence import FENCE
 from dcnr.pnode.tasks import Backward, Forward, Task, Update

@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
+from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork

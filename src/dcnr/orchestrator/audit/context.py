@@ -11,9 +11,9 @@ from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
+from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import SessionState

@@ -23,8 +23,8 @@ from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import StoreDelete
 from dcnr.membership.identity import is_signed
 from dcnr.model.graph import Definition, canonical_json, json_bytes
+from dcnr.orchestrator.deletion import remove
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.deletion import remove
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol.base import Signed
 from dcnr.session.dataset import tokenizer_key

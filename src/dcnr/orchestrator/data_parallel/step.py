@@ -15,9 +15,9 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
-from dcnr.orchestrator.audit.data_parallel.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import Contributor

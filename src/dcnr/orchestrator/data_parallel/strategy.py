@@ -13,7 +13,7 @@ from dataclasses import replace
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.churn import Churn
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.contributors import (

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
 from dcnr.model import metrics
-from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.inference.read_only import ReadOnlyPlacement
+from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
 from dcnr.session.events import Evaluated
 

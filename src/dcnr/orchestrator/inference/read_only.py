@@ -14,8 +14,8 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.problem import Placement
-from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base

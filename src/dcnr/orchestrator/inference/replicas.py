@@ -23,7 +23,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
 from dcnr.orchestrator.inference.splitting import ModelLayout, Split, divide, layout_of, states_of
-from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.checkpoint import CheckpointManifest

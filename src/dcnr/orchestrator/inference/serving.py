@@ -10,12 +10,12 @@ from dcnr.machine import Release
 from dcnr.model import metrics
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation import Evaluation
-from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.inference.forward import ForwardPasses, ForwardRequest, batch_problem
 from dcnr.orchestrator.inference.read_only import Registry
 from dcnr.orchestrator.inference.request_queue import NOT_EXPECTED, R, RequestQueue
 from dcnr.orchestrator.inference.uncached_generation import GenerateRequest, UncachedGeneration, generation_problem
-from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Base

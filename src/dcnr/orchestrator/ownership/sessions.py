@@ -15,14 +15,14 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.deletion import continue_removal, remove
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.deletion import continue_removal, remove
+from dcnr.orchestrator.naming import find_id
+from dcnr.orchestrator.owner import Evaluate, Owner
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.succession import Succession
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.requests.naming import find_id
-from dcnr.orchestrator.session.owner import Evaluate, Owner
-from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session_log import read_entries, read_state
 from dcnr.orchestrator.steps.targets import UNCOUNTED, Targets, load_targets
 from dcnr.protocol import messages as m

@@ -8,7 +8,7 @@ from dcnr.ids import SessionId
 from dcnr.membership.names import readable
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.owner import Owner
 
 _VALIDATIONS_MOST = 20
 """Number of validation losses that are kept: an even selection that ends with the newest."""

@@ -14,17 +14,17 @@ from dcnr.membership.roster import Node
 from dcnr.model.memory import mb
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.twins import Twins
-from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
+from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.pipeline.rebalancing import Rebalancing
 from dcnr.orchestrator.session.eligibility import EXCLUDED
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.moves import Moves
-from dcnr.orchestrator.session.phase import Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, Takeover
+from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 

@@ -40,15 +40,15 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.requests import People
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.releases import StoredReleases
-from dcnr.orchestrator.session.owner import Owner
-from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m

@@ -23,9 +23,9 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.naming import PREFIX_LEAST
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.placement.problem import own_optimizers
-from dcnr.orchestrator.requests.naming import PREFIX_LEAST
 from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.protocol import messages as m

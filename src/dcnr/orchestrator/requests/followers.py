@@ -11,9 +11,9 @@ from typing import Any
 
 from dcnr.ids import SessionId
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.session.owner import Owner
-from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.store_health import RECOVERED, STALLED, StoreHealth
 from dcnr.protocol import messages as m
 from dcnr.session import events

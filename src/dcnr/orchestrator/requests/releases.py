@@ -22,13 +22,13 @@ from dcnr.model.rewrite import of_weights, rewritten
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
+from dcnr.orchestrator.naming import PREFIX_LEAST, find_id, imported_model_names
+from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.training_record import training_record
-from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id, imported_model_names
-from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.shared_log import SharedLog
+from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
 from dcnr.session.events import Evaluated

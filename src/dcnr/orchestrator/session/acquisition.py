@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.session.failures import Failures
-from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.session import Session

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dcnr.errors import Refused
-from dcnr.orchestrator.session.phase import ENDED, ONGOING, Phase
+from dcnr.orchestrator.phase import ENDED, ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.session import events

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, VNodeId
-from dcnr.orchestrator.session.phase import ONGOING, Phase
+from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine

@@ -9,10 +9,10 @@ from typing import Any
 
 from dcnr.ids import SessionId
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule, results_in
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.commits import Commits
+from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule, results_in
 from dcnr.orchestrator.steps.targets import UNCOUNTED, load_targets
 from dcnr.session import events
 from dcnr.session.log import log_key

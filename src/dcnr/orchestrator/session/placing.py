@@ -11,12 +11,12 @@ from dcnr.errors import DISK_LIMIT
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.audit.pipeline.twins import paired
+from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
-from dcnr.orchestrator.session.phase import ONGOING, Phase
+from dcnr.orchestrator.placement.twins import paired
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.waiting import why_it_waits
 from dcnr.orchestrator.session_log import Body

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from dcnr.ids import PeerId
+from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.session.failures import Failures
-from dcnr.orchestrator.session.phase import Phase
 from dcnr.orchestrator.session.session import Session
 from dcnr.protocol import messages as m
 

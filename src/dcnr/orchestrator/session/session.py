@@ -12,10 +12,9 @@ from dcnr.model.compatibility import required
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule, OnEvaluated
+from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.placement.problem import Placement
 from dcnr.orchestrator.session.history import History
-from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session.recovery import RecoveryTimer
 from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session.takeover import Takeover
@@ -23,6 +22,7 @@ from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits
+from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule, OnEvaluated
 from dcnr.orchestrator.steps.hosting import Hosting
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
@@ -37,7 +37,7 @@ from dcnr.session.record import Record
 class Session(ABC):
     """A training session's log, phase, steps and snapshots, as the strategies and the controllers that change its phase see it.
 
-    Other parts get one of the views in :mod:`~dcnr.orchestrator.session.views`. :class:`~dcnr.orchestrator.session.owner.Owner` creates the
+    Other parts get one of the views in :mod:`~dcnr.orchestrator.session.views`. :class:`~dcnr.orchestrator.owner.Owner` creates the
     controllers, and sets the three attributes below.
     """
 
@@ -162,7 +162,7 @@ class Session(ABC):
         return self.phase not in ENDED and self.phase is not Phase.FOLLOWED
 
     def become(self, phase: Phase) -> None:
-        """Change the session's phase. :data:`~dcnr.orchestrator.session.phase.CHANGES` lists the allowed transitions."""
+        """Change the session's phase. :data:`~dcnr.orchestrator.phase.CHANGES` lists the allowed transitions."""
         before, self.phase = self.phase, phase
         if phase is not before:
             self.effects.on_phase(self.id, before, phase)

@@ -12,10 +12,10 @@ from typing import Generic, Protocol, TypeVar
 from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule
 from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
+from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.session import events

@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from dcnr.client.dashboard.machines import STATES, state_of
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.overview import Overview
-from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.phase import Phase
 from dcnr.roles.metrics.endpoint import by_state
 from dcnr.roles.metrics.events import EventCounters
 from dcnr.runtime.ports import EventSink, Store

@@ -15,7 +15,7 @@ from dcnr.ids import AUDIT, Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.membership.identity import is_signed, may_have
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
+from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import RECEIPT, Account
 from dcnr.trust.verdict import AuditorOutcome

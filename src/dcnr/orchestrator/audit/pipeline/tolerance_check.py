@@ -13,7 +13,7 @@ from dcnr.ids import Epoch, PeerId, VNodeId
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
+from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import Way
 from dcnr.trust.tolerance import SKETCH

@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, TRAINING_FLOPS
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
+from dcnr.orchestrator.session.corrections import Corrections
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.trust.ledger import SettledWork

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.wrong_result import WrongResult
-from dcnr.orchestrator.session.phase import ONGOING, Phase
+from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
 from dcnr.orchestrator.session.session import Session

@@ -18,11 +18,11 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.data_parallel.comparison import Finding, SignedSum, agree, fetch, finding, measure, verdict
-from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
-from dcnr.orchestrator.audit.data_parallel.evidence import evidence_of, with_objects
-from dcnr.orchestrator.audit.data_parallel.schedule import SLOWER, DrawnSum, least_rate, schedule
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.audit.comparison import Finding, SignedSum, agree, fetch, finding, measure, verdict
+from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.audit.evidence import evidence_of, with_objects
+from dcnr.orchestrator.data_parallel.audit.schedule import SLOWER, DrawnSum, least_rate, schedule
 from dcnr.orchestrator.data_parallel.contributors import Contributor, updaters_class
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.data_parallel.transfers import TransferOrders
