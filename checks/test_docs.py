@@ -19,6 +19,7 @@ from dcnr.client.blocking import Client, Run
 from dcnr.model.graph import Definition
 from dcnr.model.io.yaml_file import load_analysed
 from tests.sources import ROOT, SRC
+from tools import generate_commands
 
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 ARCHITECTURE = ROOT / "ARCHITECTURE.md"
@@ -145,6 +146,13 @@ def test_the_check_sees_what_does_not_exist() -> None:
     assert list(complaints(["dcnr", "nodes", "--network", "there:1"])) == []
     assert list(complaints(["dcnr", "nodes", "--json", "drian"])) == ["nodes has no command drian"]
     assert list(complaints(["dcnr", "network", "template", "gpt", ">", "--file"])) == []
+
+
+def test_the_reference_of_commands_is_current() -> None:
+    if generate_commands.PAGE.read_text(encoding="utf-8") != generate_commands.markdown():
+        report(
+            [f"{at(generate_commands.PAGE)}: found other text than --help has. Run: python tools/generate_commands.py"]
+        )
 
 
 @cache
