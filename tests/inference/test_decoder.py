@@ -20,8 +20,10 @@ from dcnr.model import kv_cache_support
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.node_type import TensorSpec
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, published
+from dcnr.model.types import BUILT_IN, CATALOGUE
 from tests.inference.texts import module_of, text_of, weights_of
 
 CONTEXT = 150
@@ -145,9 +147,8 @@ def test_the_fallback_computes_the_same_model_and_is_batch_invariant(name, preci
 
 
 def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypatch):
-    monkeypatch.setattr(
-        kv_cache_support, "KERNEL_TYPES", kv_cache_support.KERNEL_TYPES - {"swiglu", "broadcast", "linear"}
-    )
+    for name in ("swiglu", "broadcast", "linear"):
+        monkeypatch.setitem(CATALOGUE, name, replace(CATALOGUE[name], kernel_families=lambda *_: ()))
     network, weights, text, expected = _model("llama with a tied head")
     mixed = Decoder(network, weights, precision="float32")
     assert {isinstance(program, Program) for program in mixed._whole[1:]} == {True, False}
@@ -157,7 +158,8 @@ def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypa
 
 
 def test_the_table_of_types_with_a_kernel_is_complete():
-    assert {*layers._LAYERS, *layers.VIEWS} == kv_cache_support.KERNEL_TYPES
+    floats = (TensorSpec(shape=(3, 4), dtype="float32"),)
+    assert {*layers._LAYERS, *layers.VIEWS} == {kind.name for kind in BUILT_IN if kind.kernel_families({}, floats)}
 
 
 @pytest.mark.parametrize("precision", kv_cache_support.SERVING_PRECISIONS)

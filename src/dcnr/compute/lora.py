@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.model.catalogue.lora import AdapterPart
+from dcnr.model.declarations import AdapterPart
 
 
 class AdaptedFunctional:

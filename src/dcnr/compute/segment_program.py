@@ -24,7 +24,7 @@ from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, 
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.adapters import parts
-from dcnr.model.catalogue.lora import AdapterPart
+from dcnr.model.declarations import AdapterPart
 from dcnr.model.lora import lora_in
 from dcnr.model.network import Network, Segment, VNodeInfo
 from dcnr.model.node_type import Call, Kernel, Library, compute_dtype

@@ -20,7 +20,7 @@ from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import VIEWS, add_layer
 from dcnr.inference.packing import CacheFile, Parameter, load_matrices
 from dcnr.model.inference_memory import max_context
-from dcnr.model.kv_cache_support import ATTENTION, MATRICES, has_kernel, serving_bytes, why_no_kv_cache
+from dcnr.model.kv_cache_support import kernel_families, matrices_of, serving_bytes, state_of, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
 
 Value = tuple[VNodeId, int]
@@ -67,7 +67,7 @@ class Decoder:
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
-        names = [(info, names) for info in infos if has_kernel(info) for names in MATRICES.get(info.node.type, ())]
+        names = [(info, names) for info in infos for names in matrices_of(info)]
         keys = filter(None, (found.keys(info, *each) for info, each in names))
         sources = {" ".join(parts): [weights[key] for key in parts] for parts in keys}
         compiler = Compiler(
@@ -107,14 +107,14 @@ class Decoder:
             vnode = info.node.id
             inputs = [self._tokens if source is None else buffers[source] for source in sources[vnode]]
             values = [(vnode, slot) for slot in range(len(info.outputs))]
-            if info.node.type in VIEWS and has_kernel(info):
+            if info.node.type in VIEWS and kernel_families(info):
                 for value in values:
                     buffers.share(value, inputs[0])
             else:
                 add_layer(compiler, info, inputs, [buffers.allocate(value) for value in values])
             for source in filter(None, sources[vnode]):
                 buffers.release(source)
-            if info.node.type in ATTENTION:
+            if state_of(info):
                 split, self._live = len(compiler.operations), [self._tokens, self._places, *buffers.live()]
         self._outputs = [buffers[value] for value in results]
         operations = compiler.operations

@@ -17,7 +17,7 @@ from dcnr.inference.kernels.binding import NDArray, blocks
 from dcnr.inference.kernels.dots import PANEL
 from dcnr.inference.packing import DTYPES, Matrix
 from dcnr.inference.rope import Rope
-from dcnr.model.kv_cache_support import MATRICES, has_kernel
+from dcnr.model.kv_cache_support import kernel_families, matrices_of
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, integers, number, text
 
@@ -30,8 +30,8 @@ _QK_EPS: Final = 1e-6
 
 def runs_in_torch(info: VNodeInfo, backend: Backend) -> bool:
     """Whether a VNode is computed by the torch code of its type, which training uses."""
-    kind = info.node.type
-    return not has_kernel(info) or (backend.target is None and kind not in (*MATRICES, *VIEWS, *_COPIES))
+    needs_kernels = not matrices_of(info) and info.node.type not in (*VIEWS, *_COPIES)
+    return not kernel_families(info) or (backend.target is None and needs_kernels)
 
 
 def add_layer(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]) -> None:
@@ -94,7 +94,7 @@ def _attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y
     window = (
         min(integer(settings, "window"), compiler.context) if settings.get("window") is not None else compiler.context
     )
-    projection, output = MATRICES["attention"]
+    projection, output = matrices_of(info)
     qkv = compiler.temporary("qkv", MAX_TOKENS, heads + 2 * kv_heads, size)
     bias = weights.read(info, "q.bias", "k.bias", "v.bias")
     _matmul(compiler, inputs[0], compiler.matrix(info, *projection), bias, qkv.reshape(MAX_TOKENS, -1))
@@ -229,4 +229,3 @@ _LAYERS: Final[Mapping[str, Layer]] = {
     "multiply": _join,
     **_COPIES,
 }
-"""With :data:`VIEWS`, these are the types of :data:`dcnr.model.kv_cache_support.KERNEL_TYPES`."""

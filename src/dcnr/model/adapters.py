@@ -10,10 +10,12 @@ from dataclasses import replace
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.catalogue.lora import ADAPTER, AdapterPart, adapter_parts
+from dcnr.model.catalogue.lora import ADAPTER, adapter_parts
+from dcnr.model.declarations import AdapterPart, LoRASite
 from dcnr.model.graph import ConfigValue, Edge, Node
 from dcnr.model.lora import SUFFIX, LoRA
 from dcnr.model.network import Network, VNodeInfo, required_group
+from dcnr.model.types import CATALOGUE
 
 _INHERITED = ("precision", "param_precision", "activation_precision")
 """Config keys that an adapter takes from its layer."""
@@ -30,7 +32,7 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
     for node in given.nodes:
         info = network.vnodes[node.id]
         config = {**node.config, "trainable": False} if info.parameters else dict(node.config)
-        possible = () if node.id in heads else _matrices(network, info)
+        possible = () if node.id in heads else _targets(network, info)
         present.update(part.target for part in possible)
         if chosen := [part for part in possible if not lora.targets or part.target in lora.targets]:
             id = adapters[node.id] = VNodeId(f"{node.id}{SUFFIX}")
@@ -94,19 +96,14 @@ def _output_heads(network: Network) -> set[VNodeId]:
     }
 
 
-def _matrices(network: Network, info: VNodeInfo) -> tuple[AdapterPart, ...]:
-    """Returns the matrices of a node that LoRA can adapt. The halves of a fused up and gate projection count separately, as in peft."""
-    shapes = {spec.name: spec.shape for spec in info.parameters if len(spec.shape) == 2}
-    if info.node.type in ("attention", "attention_head"):
-        return tuple(AdapterPart(name.partition(".")[0], name, 0, *shape) for name, shape in shapes.items())
-    if info.node.type != "linear":
+def _targets(network: Network, info: VNodeInfo) -> tuple[AdapterPart, ...]:
+    """Returns the matrices of a node that LoRA can adapt, as its type declares them."""
+    kind, edges = CATALOGUE[info.node.type], network.definition.edges
+    if kind.package:
         return ()
-    rows, columns = shapes["weight"]
-    readers = {network.vnodes[network.definition.edges[edge].target].node.type for edge in info.out_edges[0]}
-    if readers == {"swiglu"}:
-        half = rows // 2
-        return AdapterPart("up", "weight", 0, half, columns), AdapterPart("gate", "weight", half, half, columns)
-    target = info.node.id.rpartition("_")[2]
-    if target not in ("up", "gate", "down"):
-        target = "up" if rows > columns else "down" if rows < columns else "o"
-    return (AdapterPart(target, "weight", 0, rows, columns),)
+    site = LoRASite(
+        id=info.node.id,
+        shapes={spec.name: spec.shape for spec in info.parameters if len(spec.shape) == 2},
+        readers=frozenset(network.vnodes[edges[edge].target].node.type for edge in info.out_edges[0]),
+    )
+    return kind.lora_targets(site)

@@ -2,44 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 
 from dcnr.ids import VNodeId
+from dcnr.model.declarations import StateSpec
 from dcnr.model.network import Network, VNodeInfo
-from dcnr.model.node_type import integer
 from dcnr.model.types import CATALOGUE
 
-ATTENTION = ("attention", "attention_head")
-"""Node types that have a KV cache."""
 _BYTES = {"int8": (1, 2), "fp16": (2, 4), "float32": (4, 4)}
 """Bytes per weight and per element of the KV cache, by precision."""
 SERVING_PRECISIONS = tuple(_BYTES)
 """The precisions in which weights can be served, the default first."""
-MATRICES: Mapping[str, tuple[tuple[str, ...], ...]] = {
-    "embedder": (("weight",),),
-    "linear": (("weight",),),
-    **dict.fromkeys(ATTENTION, (("q.weight", "k.weight", "v.weight"), ("o.weight",))),
-}
-"""By node type, the matrices that are served in that precision, each as the parameters whose rows it has. All others are float32."""
-KERNEL_TYPES = frozenset(
-    {
-        *MATRICES,
-        "layernorm",
-        "rmsnorm",
-        "relu",
-        "gelu",
-        "silu",
-        "tanh",
-        "sigmoid",
-        "swiglu",
-        "softmax",
-        "scale",
-        "add",
-        "multiply",
-    }
-    | {"stack", "slice", "transpose", "broadcast", "dropout", "reshape"}
-)
-"""The node types that are served without torch (:mod:`dcnr.inference.layers`)."""
 
 
 def why_no_kv_cache(network: Network) -> str:
@@ -61,18 +34,27 @@ def why_no_kv_cache(network: Network) -> str:
 
 def _mixes(info: VNodeInfo) -> str:
     kind = CATALOGUE[info.node.type]
-    if kind.name in ATTENTION and not kind.package:
-        return "" if info.settings["causal"] else "attends to later positions"
+    if state_of(info):
+        return "" if info.settings.get("causal", True) else "attends to later positions"
     if kind.by_position(info.settings, info.inputs, info.outputs):
         return ""
     return f"of type {kind.name!r} mixes positions"
 
 
-def has_kernel(info: VNodeInfo) -> bool:
-    """Whether a VNode is served by native kernels. Others run in torch."""
+def kernel_families(info: VNodeInfo) -> tuple[str, ...]:
+    """The families of native kernels that serve a VNode; none = it runs in torch."""
     kind = CATALOGUE[info.node.type]
-    computes_integers = kind.name in ("add", "multiply") and info.outputs[0].dtype == "int64"
-    return kind.name in KERNEL_TYPES and not kind.package and not computes_integers
+    return () if kind.package else kind.kernel_families(info.settings, info.inputs)
+
+
+def matrices_of(info: VNodeInfo) -> tuple[tuple[str, ...], ...]:
+    """The matrices of a VNode that are served in the weight format, each as the parameters whose rows it has."""
+    return CATALOGUE[info.node.type].matrices if kernel_families(info) else ()
+
+
+def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
+    """The arrays that a served VNode keeps between decoding steps."""
+    return CATALOGUE[info.node.type].state(info.settings) if kernel_families(info) else ()
 
 
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
@@ -90,15 +72,13 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
         if info.tied_to is not None:  # Tied VNodes of one stage share their matrix.
             shared = network.vnodes[info.tied_to].parameters
             specs |= {spec.name: (info.tied_to, spec) for spec in shared if spec.name == kind.tensor}
-        for names in MATRICES.get(kind.name, ()) if has_kernel(info) else ():
+        for names in matrices_of(info):
             if parts := [specs.pop(name) for name in names if name in specs]:
                 rows, width = _padded(sum(spec.shape[0] for _, spec in parts), 32), parts[0][1].shape[1]
                 # A float32 scale for every 64 weights of a row, and two numbers for each column.
                 sizes[parts[0][0], names, True] = rows * _padded(width, 64) // 64 * (64 * weight_bytes + 4) + 8 * width
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
-        if kind.name in ATTENTION and not kind.package:
-            heads = integer(info.settings, "num_kv_heads") if "num_kv_heads" in info.settings else 1
-            position += 2 * heads * (cache_bytes * _padded(integer(info.settings, "head_dim"), 32) + 4)
+        position += sum(spec.elements * (cache_bytes if spec.quantized else 4) for spec in state_of(info))
     return sum(sizes.values()), position
 
 

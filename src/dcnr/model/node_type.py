@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
 from dcnr.ids import VNodeId
+from dcnr.model.declarations import BASE_KERNELS, AdapterPart, LoRASite, StateSpec
 from dcnr.model.graph import ConfigValue
 
 Settings = Mapping[str, ConfigValue]
@@ -240,6 +241,12 @@ class NodeType:
     - ``views``: the outputs always share the input's memory.
     - ``by_position``: each output position (first axis) depends only on the same input position. That allows KV-cached decoding, in which
       the kernel also gets single positions, as [rows, 1, ..].
+
+    These count only for built-in types (:mod:`dcnr.model.declarations`):
+
+    - ``kernel_families``: the families of native kernels that serve a node; none = it runs in torch.
+    - ``matrices``: the matrices that are served in the weight format, each as the parameters whose rows it has. All others are float32.
+    - ``state``: what the native kernels keep between decoding steps. ``lora_targets``: the matrices that LoRA can adapt.
     """
 
     name: str
@@ -269,6 +276,10 @@ class NodeType:
     by_position: Callable[[Settings, Inputs, Inputs], bool] = lambda _settings, _inputs, _outputs: False
     revision: int = 1
     package: str = ""
+    kernel_families: Callable[[Settings, Inputs], tuple[str, ...]] = lambda _settings, _inputs: ()
+    matrices: tuple[tuple[str, ...], ...] = ()
+    state: Callable[[Settings], tuple[StateSpec, ...]] = lambda _settings: ()
+    lora_targets: Callable[[LoRASite], tuple[AdapterPart, ...]] = lambda _site: ()
 
     @property
     def is_cost(self) -> bool:
@@ -381,6 +392,11 @@ def always(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> bool:
 def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
     """Whether a node that works along the last axis keeps sequence positions apart (``by_position``): true unless that is its only axis."""
     return len(inputs[0].shape) > 1
+
+
+def base_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
+    """Says that the base family of native kernels serves a node type: its ``kernel_families``."""
+    return (BASE_KERNELS,)
 
 
 # --- parameters --------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from dcnr.model.declarations import AdapterPart, LoRASite, StateSpec
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import (
     DTYPE_BYTES,
@@ -22,6 +23,7 @@ from dcnr.model.node_type import (
     Tensors,
     TensorSpec,
     Weights,
+    base_kernels,
     copy_of,
     dimension,
     expect_float,
@@ -73,9 +75,23 @@ def _rope_scaling(settings: Settings) -> tuple[float, str, int]:
 
 def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
     """Returns the sliding-window mask [T, T]: whether the key (column) lies within the window of the query (row)."""
-    place = lib.torch.arange(length)
-    distance = place.unsqueeze(1) - place
+    position = lib.torch.arange(length)
+    distance = position.unsqueeze(1) - position
     return (distance < window) & ((distance >= 0) if causal else (distance > -window))
+
+
+def _kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
+    """Declares a token's key and value for each KV head, padded to whole vectors of the kernels, and their scales."""
+    heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
+    size = integer(settings, "head_dim")
+    return (
+        StateSpec(per="token", shape=(heads, 2, size + -size % 32), quantized=True),
+        StateSpec(per="token", shape=(heads, 2)),
+    )
+
+
+def _projection_targets(site: LoRASite) -> tuple[AdapterPart, ...]:
+    return tuple(AdapterPart(name.partition(".")[0], name, 0, *shape) for name, shape in site.shapes.items())
 
 
 # --- attention ---------------------------------------------------------------------------------------------
@@ -307,6 +323,7 @@ MASK_MOST = {"float32": 3.4028234663852886e38, "bf16": 3.3895313892515355e38}
 """Largest finite value of each precision, which bounds ``mask_val``: torch refuses to fill with a larger one."""
 _QK_EPS = 1e-6
 """Epsilon of the norm of queries and keys, as in published models."""
+_PROJECTIONS = (("q.weight", "k.weight", "v.weight"), ("o.weight",))
 _CAUSAL = Key(name="causal", kind="bool", default=True, about="Whether positions attend to earlier positions only.")
 _POSITION_ENCODING = Key(
     name="position_encoding",
@@ -432,6 +449,10 @@ TYPES = (
         kept=_attention_kept,
         factors=_attention_factors,
         infer=_attention_infer,
+        kernel_families=base_kernels,
+        matrices=_PROJECTIONS,
+        state=_kv_cache,
+        lora_targets=_projection_targets,
     ),
     NodeType(
         name="attention_head",
@@ -463,6 +484,10 @@ TYPES = (
         kept=_head_kept,
         factors=_head_factors,
         infer=_head_infer,
+        kernel_families=base_kernels,
+        matrices=_PROJECTIONS,
+        state=_kv_cache,
+        lora_targets=_projection_targets,
     ),
     NodeType(
         name="mask",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dcnr.model.declarations import AdapterPart, LoRASite
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import (
     BIAS,
@@ -21,6 +22,7 @@ from dcnr.model.node_type import (
     Weights,
     along_last,
     always,
+    base_kernels,
     compute_dtype,
     dimension,
     expect_last,
@@ -53,6 +55,18 @@ def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | Non
         # A tied node rarely needs its own bias, and a bias prevents fusing a head with its loss.
         known |= {"out_dim": tied[0], "bias": False}
     return known
+
+
+def _linear_targets(site: LoRASite) -> tuple[AdapterPart, ...]:
+    """Names a linear layer's LoRA target by its id or shape. The halves of a fused up and gate projection count separately, as in peft."""
+    rows, columns = site.shapes["weight"]
+    if site.readers == {"swiglu"}:
+        half = rows // 2
+        return AdapterPart("up", "weight", 0, half, columns), AdapterPart("gate", "weight", half, half, columns)
+    target = site.id.rpartition("_")[2]
+    if target not in ("up", "gate", "down"):
+        target = "up" if rows > columns else "down" if rows < columns else "o"
+    return (AdapterPart(target, "weight", 0, rows, columns),)
 
 
 def _embedder_shape(settings: Settings, inputs: Inputs) -> Inputs:
@@ -122,6 +136,9 @@ TYPES = (
         by_position=along_last,
         flops=products,
         infer=_linear_infer,
+        kernel_families=base_kernels,
+        matrices=(("weight",),),
+        lora_targets=_linear_targets,
     ),
     NodeType(
         name="embedder",
@@ -154,5 +171,7 @@ TYPES = (
         flops=lambda _settings, _inputs, outputs: outputs[0].elements,
         default_input=_tokens,
         infer=_embedder_infer,
+        kernel_families=base_kernels,
+        matrices=(("weight",),),
     ),
 )

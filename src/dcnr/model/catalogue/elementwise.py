@@ -19,6 +19,7 @@ from dcnr.model.node_type import (
     Weights,
     along_last,
     always,
+    base_kernels,
     expect_float,
     kept_copies,
     number,
@@ -70,6 +71,7 @@ def _activation(name: str, purpose: str, flops: int, function: Callable[[Library
         by_position=always,
         examples=(Example(),),
         flops=per_element(flops),
+        kernel_families=base_kernels,
     )
 
 
@@ -95,6 +97,7 @@ TYPES = (
         by_position=always,
         examples=(Example(), Example(config={"approximate": "tanh"})),
         flops=per_element(8),
+        kernel_families=base_kernels,
     ),
     _activation("silu", "x * sigmoid(x), element by element.", 8, lambda lib, x: lib.functional.silu(x)),
     _activation("tanh", "The hyperbolic tangent, element by element.", 8, lambda lib, x: lib.torch.tanh(x)),
@@ -108,6 +111,7 @@ TYPES = (
         by_position=along_last,
         examples=(Example(),),
         flops=per_element(10),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="swiglu",
@@ -120,6 +124,7 @@ TYPES = (
         flops=per_element(5),
         # The gate's activation.
         kept=lambda _settings, inputs, _outputs: inputs[0].bytes // 2,
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="dropout",
@@ -141,6 +146,7 @@ TYPES = (
         examples=(Example(config={"rate": 0.4}),),
         flops=per_element(2),
         kept=kept_copies(1),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="scale",
@@ -152,5 +158,6 @@ TYPES = (
         by_position=always,
         examples=(Example(config={"factor": -0.3}),),
         flops=per_element(1),
+        kernel_families=base_kernels,
     ),
 )

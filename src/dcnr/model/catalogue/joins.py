@@ -19,6 +19,7 @@ from dcnr.model.node_type import (
     all_alike,
     always,
     axis_of,
+    base_kernels,
     expect_float,
     integer,
     per_element,
@@ -63,6 +64,12 @@ def _stack(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
 
 _THREE = (Example(inputs=((3, 4), (3, 4), (3, 4))),)
 
+
+def _float_kernels(settings: Settings, inputs: Inputs) -> tuple[str, ...]:
+    """Returns the kernel families of a sum or product: the native kernels do not compute with integers."""
+    return () if inputs[0].dtype == "int64" else base_kernels(settings, inputs)
+
+
 TYPES = (
     NodeType(
         name="broadcast",
@@ -75,6 +82,7 @@ TYPES = (
         by_position=always,
         views=True,
         examples=(Example(config={"num_outputs": 3}),),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="stack",
@@ -87,6 +95,7 @@ TYPES = (
         kernel=_stack,
         by_position=lambda settings, inputs, _outputs: axis_of(inputs[0], integer(settings, "axis")) > 0,
         examples=(Example(inputs=((3, 4), (3, 1), (3, 2))), Example(config={"axis": 0}, inputs=((3, 4), (1, 4)))),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="add",
@@ -98,6 +107,7 @@ TYPES = (
         by_position=always,
         examples=_THREE,
         flops=per_element(1),
+        kernel_families=_float_kernels,
     ),
     NodeType(
         name="multiply",
@@ -111,6 +121,7 @@ TYPES = (
         flops=per_element(1),
         # All partial products except the last, which is the output.
         kept=lambda _settings, inputs, _outputs: inputs[0].bytes * (len(inputs) - 2),
+        kernel_families=_float_kernels,
     ),
     NodeType(
         name="matmul",

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from dcnr.model.declarations import AdapterPart
 from dcnr.model.node_type import (
     DTYPE_BYTES,
     DTYPE_OF,
@@ -21,27 +20,6 @@ from dcnr.model.node_type import (
     text,
     zero,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class AdapterPart:
-    """One pair of LoRA matrices, and the rows ``first`` to ``first + rows`` of the layer's parameter ``matrix`` that it adapts."""
-
-    target: str
-    matrix: str
-    first: int
-    rows: int
-    columns: int
-
-    @property
-    def a(self) -> str:
-        """Name of the adapter's parameter A, [rank, columns]."""
-        return f"{self.target}.a"
-
-    @property
-    def b(self) -> str:
-        """Name of the adapter's parameter B, stored transposed as [rank, rows]: each row has a quantization scale of its own."""
-        return f"{self.target}.b"
 
 
 def adapter_parts(settings: Settings) -> tuple[AdapterPart, ...]:

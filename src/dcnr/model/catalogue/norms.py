@@ -17,6 +17,7 @@ from dcnr.model.node_type import (
     Tensors,
     Weights,
     along_last,
+    base_kernels,
     dimension,
     expect_dim,
     expect_float,
@@ -85,6 +86,7 @@ TYPES = (
         # Mean and reciprocal deviation of each position.
         kept=lambda _settings, inputs, _outputs: 2 * positions(inputs) * DTYPE_BYTES[inputs[0].dtype],
         infer=infer_dim,
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="rmsnorm",
@@ -99,6 +101,7 @@ TYPES = (
         flops=per_element(6),
         kept=lambda _settings, inputs, _outputs: inputs[0].bytes + positions(inputs) * DTYPE_BYTES[inputs[0].dtype],
         infer=infer_dim,
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="groupnorm",

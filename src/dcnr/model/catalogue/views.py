@@ -17,6 +17,7 @@ from dcnr.model.node_type import (
     TensorSpec,
     Weights,
     axis_of,
+    base_kernels,
     integer,
     integers,
 )
@@ -89,6 +90,7 @@ TYPES = (
         by_position=lambda _settings, inputs, outputs: inputs[0].shape[:1] == outputs[0].shape[:1],
         examples=(Example(config={"target_shape": (2, -1)}), Example(config={"target_shape": (4, 3, 1)})),
         check=_reshape_check,
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="transpose",
@@ -99,6 +101,7 @@ TYPES = (
         kernel=_transpose,
         by_position=lambda settings, inputs, _outputs: axis_of(inputs[0], integers(settings, "axes")[0]) == 0,
         examples=(Example(config={"axes": (1, 0)}), Example(config={"axes": (-1, 0, 1)}, inputs=((2, 3, 4),))),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="slice",
@@ -121,6 +124,7 @@ TYPES = (
             Example(config={"axis": 0, "start": -2}),
             Example(config={"axis": -2, "stop": 2}),
         ),
+        kernel_families=base_kernels,
     ),
     NodeType(
         name="flatten",
