@@ -15,6 +15,8 @@ from typing import Any
 MOVED = {
     "dcnr.adapters.chat": "dcnr.inference.chat",
     "dcnr.adapters.torch": "dcnr.compute",
+    "dcnr.cli.processes.evidence_child": "dcnr.verification.evidence_child",
+    "dcnr.cli.processes.verify_child": "dcnr.verification.session_child",
     "dcnr.gateway.chat": "dcnr.inference.chat",
     "dcnr.network": "dcnr.model",
     "dcnr.wiring": "dcnr.roles.client",

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.cli.processes.recomputing import recompute, run_child
 from dcnr.cli.session import begun_before, check_range
 from dcnr.errors import ComputeError, NotFound, UsageError
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
+from dcnr.roles.compute_child import run_child
 from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.session.log import Author, Entry, Kind
 from dcnr.trust.recomputation import RecordedSteps, classes_of, combined, plan
+from dcnr.verification.session import recompute
 
 
 def placed(index: int, base: int, classes: Mapping[str, str], kind: Kind = Kind.ROLLBACK) -> Entry:

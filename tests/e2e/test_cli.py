@@ -238,7 +238,7 @@ def test_a_recomputation_that_differs_says_where(local: LocalNetwork, trained: l
     from dataclasses import replace
 
     import dcnr as package
-    from dcnr.cli.processes.recomputing import collect, recompute
+    from dcnr.verification.session import collect, recompute
 
     with package.connect(local.address) as net:
         evidence = collect(net, net.session(trained[0]["session"]), STEPS - 1, STEPS)

@@ -11,13 +11,13 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.client.blocking import Client, Run
 from dcnr.machine import HUNG
 from dcnr.runtime.process_worker import PROGRAM
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Other
 from dcnr.session.log import Entry, Kind
+from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.waiting import until
 

@@ -12,7 +12,6 @@ import pytest
 import torch
 
 import dcnr
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.client.blocking import Client, Run
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
@@ -23,6 +22,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped
 from dcnr.session.recipe import Optimizer, Recipe, Schedule
 from dcnr.session.record import Record
+from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

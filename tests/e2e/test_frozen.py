@@ -12,14 +12,14 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.cli.processes.recomputing import collect, recompute
-from dcnr.cli.processes.verify_child import NetworkRows
 from dcnr.client.blocking import Client, Run
 from dcnr.oracle import Trainer
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Evaluated
 from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS
+from dcnr.verification.session import collect, recompute
+from dcnr.verification.session_child import NetworkRows
 from tests import small_gpt2
 from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes

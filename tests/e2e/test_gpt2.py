@@ -19,9 +19,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import PNodeLost
+from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

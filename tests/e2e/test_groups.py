@@ -10,10 +10,10 @@ import pytest
 
 import dcnr
 from dcnr.cli.nodes import group_of
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.runtime.supervisor import Child, LocalNetwork
 from dcnr.session.events import Other
 from dcnr.session.log import Entry, Kind
+from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.waiting import until
 

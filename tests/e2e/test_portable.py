@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Finished, Placed, Waiting
+from dcnr.verification.session import collect, recompute
 from tests.compute.test_environment import portable_machine
 from tests.e2e.test_exact import small_gpt, text_like_columns
 

@@ -11,7 +11,6 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
@@ -22,6 +21,7 @@ from dcnr.session.events import PNodeLost
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS, release_in
+from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 

@@ -14,7 +14,6 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.cli.processes.evidence_child import Rerun
 from dcnr.compute.numeric_class import measure
 from dcnr.compute.state import VNodeState
 from dcnr.errors import CorruptObject, ProtocolError
@@ -31,6 +30,7 @@ from dcnr.session.log import Extension
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
 from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredStateClaim
+from dcnr.verification.evidence_child import Rerun
 from tests.records import RECORD as SMALL
 
 ACCUSED, FIRST, SECOND, ORCHESTRATOR = (PrivateKey(bytes([n]) * 32) for n in range(1, 5))

@@ -10,10 +10,10 @@ from itertools import count
 
 import pytest
 
-from dcnr.cli.processes import recomputing
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.machine import HUNG, Computed, WorkerActive
+from dcnr.roles import compute_child
 from dcnr.runtime import worker as worker_module
 from dcnr.runtime.watchdog import Backoff, Watchdog, WatchedExecutor
 from dcnr.runtime.worker import ThreadWorker
@@ -118,6 +118,6 @@ def test_a_restart_keeps_the_command_and_doubles_the_timeouts(tmp_path):
 def test_a_recomputing_child_that_hangs_ends_its_command(tmp_path, monkeypatch):
     (tmp_path / "stops.py").write_text("import os, signal; os.kill(os.getpid(), signal.SIGSTOP)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(recomputing, "LIMITS", replace(IMPATIENT, worker_idle_s=0.2, transfer_timeout_s=0.0))
+    monkeypatch.setattr(compute_child, "LIMITS", replace(IMPATIENT, worker_idle_s=0.2, transfer_timeout_s=0.0))
     with pytest.raises(ComputeError, match=f"{HUNG}.*Run the command again"):
-        list(recomputing.run_child("stops", [], threads=2, portable=False))
+        list(compute_child.run_child("stops", [], threads=2, portable=False))

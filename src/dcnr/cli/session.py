@@ -341,7 +341,7 @@ def verify(
     or before S, or at the initial weights. The newest two checkpoints are stored. For a session with --exact mixed, the
     distances of losses and weights are reported instead.
     """
-    from dcnr.cli.processes.recomputing import collect, recompute
+    from dcnr.verification.session import collect, recompute
 
     check_range(first, last)
     with open_client(network) as net:

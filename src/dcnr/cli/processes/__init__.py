@@ -1,1 +1,1 @@
-"""The child processes that commands start."""
+"""The fork server, which preloads the command line and the code of orchestrators or PNodes."""

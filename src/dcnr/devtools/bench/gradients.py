@@ -19,8 +19,8 @@ from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
+from dcnr.roles.compute_child import run_child
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCABULARY, CONTEXT = 16_000, 16

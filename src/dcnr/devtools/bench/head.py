@@ -12,8 +12,8 @@ from typing import Any
 
 import psutil
 
-from dcnr.cli.processes.recomputing import run_child
 from dcnr.devtools.bench.measuring import figure, peak_bytes
+from dcnr.roles.compute_child import run_child
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4

@@ -12,10 +12,10 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
 from dcnr.devtools.bench.measuring import figure
 from dcnr.devtools.bench.tolerance import CLASSES, OLD, PORTABLE, RECORD
+from dcnr.roles.compute_child import run_child
 
 GPU = "emulated:order"
 AUDITORS = (PORTABLE, OLD, GPU)

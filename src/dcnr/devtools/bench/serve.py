@@ -18,7 +18,6 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import variables
 from dcnr.devtools.bench import serve_latency, serve_llama_cpp, serve_load, serve_quality
@@ -27,6 +26,7 @@ from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine,
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.inference_memory import kv_capacity
+from dcnr.roles.compute_child import run_child
 from dcnr.roles.serving import chosen_backend
 
 THREADS: Final = 2

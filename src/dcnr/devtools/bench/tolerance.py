@@ -15,7 +15,7 @@ from pathlib import Path
 from statistics import fmean, variance
 from typing import Any
 
-from dcnr.cli.processes.recomputing import run_child
+from dcnr.roles.compute_child import run_child
 from dcnr.runtime.forks import FORK_SERVERS
 
 RECORD, PORTABLE, OLD, WIDER = "record", "portable", "SSE4.1", "a higher precision"

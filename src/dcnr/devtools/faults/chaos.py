@@ -56,11 +56,11 @@ def chaos(
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     from dcnr.cli.connection import running_networks, warn_of_several
-    from dcnr.cli.processes.recomputing import recompute
     from dcnr.devtools.faults.chaos_report import COLUMNS
     from dcnr.devtools.faults.chaos_run import ChaosRun, fault_injector, read_processes
     from dcnr.roles.client import connect
     from dcnr.runtime.forks import FORK_SERVERS
+    from dcnr.verification.session import recompute
 
     for_s, every_s = parse_duration("--for", lasting), parse_duration("--kill-every", kill_every)
     seed = secrets.randbelow(1 << 32) if seed is None else seed

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import psutil
 
-from dcnr.cli.processes.recomputing import collect
 from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
 from dcnr.devtools.faults.chaos_plan import PlannedFault
@@ -26,6 +25,7 @@ from dcnr.runtime.supervisor import PROCESSES
 from dcnr.runtime.switch import cut
 from dcnr.session.events import CheckpointCommitted, Placed, SessionEvent
 from dcnr.trust.recomputation import RecordedSteps
+from dcnr.verification.session import collect
 
 LOCK = "chaos.lock"
 """A lock file in the home of `dcnr up`, held by the running `dcnr chaos`."""

@@ -134,7 +134,7 @@ def generate_text(net: Client, run: Run, results: DemoResults) -> None:
 
 def verify(address: str, results: DemoResults) -> None:
     """Recompute the steps around the kill in one process and print both hashes."""
-    from dcnr.cli.processes.recomputing import recompute
+    from dcnr.verification.session import recompute
 
     if results.recorded is None:
         say("there is no checkpoint after the kill, so there is nothing to verify")

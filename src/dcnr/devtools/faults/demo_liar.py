@@ -136,12 +136,12 @@ def catch(steps: int, seed: int) -> bool:
 
 
 def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVerdict]:
-    from dcnr.cli.processes.recomputing import collect, recompute
     from dcnr.data.text import python_corpus
     from dcnr.model import templates
     from dcnr.roles.client import connect
     from dcnr.runtime.supervisor import LocalNetwork
     from dcnr.session.recipe import AdamW
+    from dcnr.verification.session import collect, recompute
 
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
     with LocalNetwork(home / "network", 4, 1, untrusted=UNTRUSTED) as local, connect(local.address) as net:

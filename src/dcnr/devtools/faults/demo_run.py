@@ -286,7 +286,7 @@ class DemoRun:
             self._background(lambda: self._collect(event.step), self._collected)
 
     def _collect(self, step: int) -> RecordedSteps:
-        from dcnr.cli.processes.recomputing import collect
+        from dcnr.verification.session import collect
 
         return collect(self._net, self._run, self.results.base_step, step)
 

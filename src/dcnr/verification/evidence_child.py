@@ -15,7 +15,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dcnr.cli.processes.evidence_sum import summed_again
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, DCNRError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
@@ -36,6 +35,7 @@ from dcnr.trust.evidence import Evidence, from_file
 from dcnr.trust.receipts import Account
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
+from dcnr.verification.evidence_sum import summed_again
 
 NOBODY = PeerId("")
 

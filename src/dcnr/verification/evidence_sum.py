@@ -1,4 +1,4 @@
-"""Computes a sum of gradients again from its evidence, with the code of a contributor, for :mod:`dcnr.cli.processes.evidence_child`."""
+"""Computes a sum of gradients again from its evidence, with the code of a contributor, for :mod:`dcnr.verification.evidence_child`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recomputes steps of a session or of evidence in a child process, because the thread count must be set before torch is loaded.
+"""Recomputes steps of a session in a child process, because the thread count must be set before torch is loaded.
 
 :mod:`dcnr.trust.recomputation` chooses the checkpoints and compares bits; :func:`collect` fetches their data from the network.
 """
@@ -6,24 +6,18 @@
 from __future__ import annotations
 
 import json
-import math
-import os
 import tempfile
-import threading
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.compute.environment import variables
-from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.orchestrator.placement.numeric_classes import is_portable, offered_classes
-from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
-from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
+from dcnr.roles.compute_child import run_child
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
 from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan, state_file
@@ -32,50 +26,6 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
     from dcnr.ids import VNodeId
     from dcnr.session.checkpoint import CheckpointManifest
-
-
-def run_child(
-    module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
-) -> Generator[Any]:
-    """Runs ``python -m MODULE ARGUMENTS`` with the settings of a numeric class, and yields its JSON lines. Raises :class:`ComputeError` if
-    it fails or hangs. ``kernels``: more environment variables, which are read while torch is loaded."""
-    # A fork server sets these variables itself. Passing them would select another server than that of this process's PNodes.
-    loaded = None if kernels else computing(threads, portable)
-    environment = os.environ | ({} if loaded is not None and can_fork() else variables(threads, portable))
-    environment |= kernels or {}
-    with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
-        process = FORK_SERVERS.popen(module, [*map(str, arguments)], environment, stderr, loaded)
-        assert process.stdin is not None
-        assert process.stdout is not None
-        over, hung = threading.Event(), list[str]()
-        threading.Thread(target=_kill_if_hung, args=(process, over, hung), name="watchdog", daemon=True).start()
-        with process.stdin, process.stdout:
-            try:
-                yield from map(json.loads, process.stdout)
-                code = process.wait()
-            finally:
-                over.set()
-                process.kill()
-                process.wait()
-        if hung:
-            raise ComputeError(f"recomputing failed: {hung[0]}. Run the command again")
-        if code != 0:
-            stderr.seek(0)
-            last = stderr.read().decode(errors="replace").strip().splitlines()[-1:]
-            raise ComputeError(f"recomputing failed: {last[0] if last else f'exit {code}'}")
-
-
-def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[str]) -> None:
-    """Kills a recomputing child process that uses no CPU for longer than a transfer of examples may take. A fixed deadline is unknown."""
-    limits = replace(
-        LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
-    )
-    watchdog = Watchdog(limits, Backoff())
-    while not over.wait(limits.worker_check_s):
-        if reason := watchdog.check(("recomputing",), cpu_seconds(process.pid)):
-            reasons.append(reason)
-            process.kill()
-            return
 
 
 def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> RecordedSteps:
@@ -172,7 +122,7 @@ def recompute(
 
 
 def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
-    """Run :mod:`dcnr.cli.processes.verify_child` and yield its JSON lines."""
+    """Run :mod:`dcnr.verification.session_child` and yield its JSON lines."""
     with tempfile.TemporaryDirectory(prefix="dcnr-verify-") as name:
         folder = Path(name)
         (folder / "record.json").write_bytes(recorded.record)
@@ -197,7 +147,7 @@ def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
         # If no connected PNode has the class, it may be the portable one all the same.
         for portable in dict.fromkeys((recorded.portable, True)):
             arguments = [folder, int(portable)]
-            with closing(run_child("dcnr.cli.processes.verify_child", arguments, recorded.threads, portable)) as lines:
+            with closing(run_child("dcnr.verification.session_child", arguments, recorded.threads, portable)) as lines:
                 offered = next(lines)
                 own = own or offered["numeric_class"]
                 if recorded.mixed or offered["numeric_class"] == recorded.numeric_class:

@@ -1,0 +1,90 @@
+"""Judges the evidence against a PNode, by recomputing its result in a child process (:mod:`~.evidence_child`)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from dcnr.errors import ComputeError
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.roles.capabilities import SERVING_THREADS
+from dcnr.roles.compute_child import run_child
+from dcnr.roles.serving import threads_for
+from dcnr.trust.evidence import AnyEvidence
+from dcnr.trust.receipts import StoredStateClaim
+from dcnr.trust.responses import WrongResponse
+from dcnr.trust.sums import WrongSum
+
+WRONG, NOT_WRONG, NOT_COMPARED = "wrong", "not wrong", "not compared"
+"""Possible results of ``dcnr trust check``."""
+
+
+def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
+    """Returns the verdict on the evidence against a PNode, recomputing its result if this machine can. Raises :class:`ComputeError`."""
+
+    if isinstance(evidence, WrongResponse):
+        return _judge_response(evidence, complete=complete, path=path)
+    if not isinstance(evidence, WrongSum) and evidence.stored:
+        states = [StoredStateClaim.from_bytes(statement.body) for statement in evidence.stored]
+        return {"result": WRONG, "differences": [f"the stored state of VNode {state.vnode}" for state in states]}
+    if reason := evidence.given_otherwise():
+        return _not_compared(
+            f"the PNode and its auditors were given {reason}, so the difference does not show who is wrong"
+        )
+    if not complete:
+        return _not_compared("it contains only what was signed, not the data from which the step can be computed again")
+    threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
+
+    def recomputed(portable: bool) -> Any:
+        (report,) = run_child("dcnr.verification.evidence_child", [path, threads, int(portable)], threads, portable)
+        return report
+
+    try:
+        report = recomputed(evidence.portable)
+    except ComputeError:
+        if not (evidence.portable and isinstance(evidence, WrongSum)):
+            raise
+        report = recomputed(False)  # This machine may lack the portable kernels.
+    numeric_class = evidence.account.numeric_class
+    if isinstance(evidence, WrongSum) and "distance" in report:
+        return _judge_distance(evidence, report["distance"], report["may_be_rounding"])
+    if report["numeric_class"] != numeric_class:
+        return _not_compared(
+            f"this machine has numeric class {report['numeric_class'][:8]}, and the step was computed by class "
+            f"{numeric_class[:8]}: check it on a machine with the same processor and torch (`dcnr doctor` shows both)"
+        )
+    return {"result": WRONG if report["differences"] else NOT_WRONG, "differences": report["differences"]}
+
+
+def _judge_distance(evidence: WrongSum, distance: float, may_be_rounding: bool) -> dict[str, Any]:
+    """Returns the verdict on a sum of a mixed session, from its ``distance`` to this machine's as a multiple of the tolerance."""
+    claimed, apart = evidence.account, f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
+    if not may_be_rounding:
+        return {"result": WRONG, "differences": [apart], "distance": distance}
+    if evidence.claimed and not any(other.shares_bits(claimed) for other in evidence.others):
+        return {"result": NOT_WRONG, "differences": [], "distance": distance}
+    return _not_compared(
+        f"rounding may explain what this machine can compare, and the bits need a machine of numeric class {claimed.numeric_class[:8]}"
+    ) | {"distance": distance}
+
+
+def _not_compared(reason: str) -> dict[str, Any]:
+    return {"result": NOT_COMPARED, "reason": reason}
+
+
+def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> dict[str, Any]:
+
+    if not complete:
+        return _not_compared("it does not contain the weights, which are too large or not stored any more")
+    answer, model = evidence.answer, analyse(from_canonical_json(evidence.definition))
+    for threads in dict.fromkeys(threads_for(model, most) for most in SERVING_THREADS):
+        (report,) = run_child("dcnr.verification.evidence_child", [path, threads], threads, portable=False)
+        if report["serving_class"] == answer.serving_class:
+            pairs = enumerate(zip(answer.tokens, report["tokens"], strict=True), 1)
+            wrong = [f"token {place} is {ours}, expected {theirs}" for place, (ours, theirs) in pairs if ours != theirs]
+            return {"result": WRONG if wrong else NOT_WRONG, "differences": wrong[:1]}
+    return _not_compared(
+        f"the response was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "
+        "with the same version of DCNR and, if the model runs in torch, the same processor and torch"
+    )
