@@ -12,10 +12,10 @@ from dcnr.errors import ComputeError
 from dcnr.inference import layers
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, served_vnodes
-from dcnr.inference.kernels.program import Program
-from dcnr.inference.kernels.target import find_target
 from dcnr.inference.layers import runs_in_torch
-from dcnr.inference.packing import CacheFile
+from dcnr.kernels.packing import CacheFile
+from dcnr.kernels.program import Program
+from dcnr.kernels.target import find_target
 from dcnr.model import kv_cache_support
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
@@ -196,7 +196,7 @@ def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, 
     assert "stay in memory" in caplog.text
     Decoder(network, weights, packed=CacheFile(tmp_path / "limited", most_bytes=len(whole) // 2))
     assert "the disk limit has no room" in caplog.text
-    monkeypatch.setattr("dcnr.inference.packing.LIMITS", replace(LIMITS, cache_spare_bytes=1 << 60))
+    monkeypatch.setattr("dcnr.kernels.packing.LIMITS", replace(LIMITS, cache_spare_bytes=1 << 60))
     assert packs_again(tmp_path / "other")
     assert "the disk is too full" in caplog.text
     assert list(tmp_path.iterdir()) == [path]

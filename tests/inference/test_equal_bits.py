@@ -9,8 +9,8 @@ import sys
 from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import FAMILIES
 from dcnr.inference.compiler import Backend
-from dcnr.inference.kernels.target import find_target
 from dcnr.inference.serving_class import KNOWN_ANSWERS, digest_of, known_answer
+from dcnr.kernels.target import find_target
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
@@ -66,7 +66,7 @@ def digest(network, target="native", threads=1, rows=LENGTH):
 
 
 def pytest_generate_tests(metafunc):
-    from tests.inference.kernels.running import RUNNABLE
+    from tests.kernels.running import RUNNABLE
 
     for name, values in {"name": DIGESTS, "target": RUNNABLE, "precision": KNOWN_ANSWERS}.items():
         if name in metafunc.fixturenames:

@@ -10,8 +10,8 @@ import torch
 
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
-from dcnr.inference.kernels.target import find_target
 from dcnr.inference.sampler import LOGPROB_LEAST, TokenQuery, penalized, process_logits
+from dcnr.kernels.target import find_target
 from dcnr.protocol.inference import Sampling
 
 SIZE = 1000

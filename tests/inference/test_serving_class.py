@@ -4,8 +4,8 @@ import functools
 import importlib
 
 from dcnr.inference import serving_class as classes
-from dcnr.inference.kernels import binding, target
 from dcnr.inference.serving_class import KNOWN_ANSWERS, find_backend, serving_class
+from dcnr.kernels import binding, target
 from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 
 

@@ -8,11 +8,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from dcnr.inference.kernels.binding import Call, Kernel, NDArray, aligned
-from dcnr.inference.kernels.target import Target
 from dcnr.inference.kv_cache import KVCache
-from dcnr.inference.packing import Matrix, Parameter, read_rows
 from dcnr.inference.rope import Rope, RopeTable
+from dcnr.kernels.binding import Call, Kernel, NDArray, aligned
+from dcnr.kernels.packing import Matrix, Parameter, read_rows
+from dcnr.kernels.target import Target
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 

@@ -12,13 +12,13 @@ import numpy as np
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Operation, Weights
-from dcnr.inference.kernels.attention import PAGE
-from dcnr.inference.kernels.binding import Call, NDArray, aligned
-from dcnr.inference.kernels.program import Program
-from dcnr.inference.kernels.target import find_target
 from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import VIEWS, add_layer
-from dcnr.inference.packing import CacheFile, Parameter, load_matrices
+from dcnr.kernels.attention import PAGE
+from dcnr.kernels.binding import Call, NDArray, aligned
+from dcnr.kernels.packing import CacheFile, Parameter, load_matrices
+from dcnr.kernels.program import Program
+from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import kernel_families, matrices_of, serving_bytes, state_of, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.inference.constraints.matcher import GrammarMatcher
-from dcnr.inference.kernels.attention import PAGE
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
+from dcnr.kernels.attention import PAGE
 from dcnr.protocol.inference import Answered, Ask, TokenLogprobs
 
 Outputs = list[tuple[int, Answered]]

@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 
 from dcnr.errors import ComputeError
-from dcnr.inference.kernels.attention import PAGE
-from dcnr.inference.kernels.binding import NDArray, blocks
-from dcnr.inference.packing import prefer_huge_pages
+from dcnr.kernels.attention import PAGE
+from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.packing import prefer_huge_pages
 
 Row = tuple[int, int, int]
 """One token of a batch: KV cache slot, position in the sequence, token id."""

@@ -11,12 +11,12 @@ from typing import Final
 import numpy as np
 
 from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler
-from dcnr.inference.kernels import attention, linear, rowwise
-from dcnr.inference.kernels.attention import PAGE
-from dcnr.inference.kernels.binding import NDArray, blocks
-from dcnr.inference.kernels.dots import PANEL
-from dcnr.inference.packing import DTYPES, Matrix
 from dcnr.inference.rope import Rope
+from dcnr.kernels import attention, linear, rowwise
+from dcnr.kernels.attention import PAGE
+from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.dots import PANEL
+from dcnr.kernels.packing import DTYPES, Matrix
 from dcnr.model.kv_cache_support import kernel_families, matrices_of
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, integers, number, text

@@ -15,13 +15,13 @@ from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, Value, served_vnodes
-from dcnr.inference.kernels.binding import NDArray
 from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
-from dcnr.inference.packing import LAYOUT, CacheFile
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
 from dcnr.inference.serving_class import KNOWN_ANSWERS, serving_class
 from dcnr.inference.stored_weights import StoredWeights
+from dcnr.kernels.binding import NDArray
+from dcnr.kernels.packing import LAYOUT, CacheFile
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from dcnr.inference.kernels.binding import NDArray
+from dcnr.kernels.binding import NDArray
 from dcnr.model.node_type import LLAMA3_TURNS, YARN_TURNS
 
 _TAU: Final = Decimal(math.tau)

@@ -16,9 +16,9 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
-from dcnr.inference.kernels import rowwise
-from dcnr.inference.kernels.binding import NDArray, blocks
-from dcnr.inference.kernels.program import Program
+from dcnr.kernels import rowwise
+from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.program import Program
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _FIRST_TOP: Final = 64

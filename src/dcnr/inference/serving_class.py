@@ -12,9 +12,9 @@ import numpy as np
 from dcnr.errors import DCNRError
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder
-from dcnr.inference.kernels.binding import NDArray
-from dcnr.inference.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.inference.sampler import TokenQuery, process_logits
+from dcnr.kernels.binding import NDArray
+from dcnr.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.network import Network

@@ -14,9 +14,9 @@ import numpy as np
 
 from dcnr.ids import VNodeId
 from dcnr.inference.decoder import Value
-from dcnr.inference.kernels.binding import NDArray
 from dcnr.inference.model_runner import Batch
 from dcnr.inference.sampler import Sampled, TokenQuery
+from dcnr.kernels.binding import NDArray
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _LENGTH_BYTES = 8

@@ -16,11 +16,11 @@ from torch.nn import functional
 
 from dcnr.compute.library import LIBRARY
 from dcnr.inference.compiler import MAX_TOKENS, Compiler
-from dcnr.inference.kernels.attention import PAGE
-from dcnr.inference.kernels.binding import NDArray
-from dcnr.inference.kernels.dots import PANEL
-from dcnr.inference.kernels.linear import GROUP, PLANES
-from dcnr.inference.packing import Matrix
+from dcnr.kernels.attention import PAGE
+from dcnr.kernels.binding import NDArray
+from dcnr.kernels.dots import PANEL
+from dcnr.kernels.linear import GROUP, PLANES
+from dcnr.kernels.packing import Matrix
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Call
 from dcnr.model.types import CATALOGUE

@@ -70,9 +70,9 @@ def _read_frames(pipes: Pipes) -> None:
 
 def _serve(pipes: Pipes) -> None:
     from dcnr.compute import environment
-    from dcnr.inference.kernels.target import cache_in
     from dcnr.inference.loop import EngineLoop, run_later_stage
     from dcnr.inference.model_runner import load
+    from dcnr.kernels.target import cache_in
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.model.io import node_packages
@@ -102,8 +102,8 @@ def chosen_backend(precision: str, threads: int) -> Backend:
     """The tested kernels for this CPU, or for the target that the environment variable :data:`KERNELS` names. Raises
     :class:`UsageError` if it names none."""
     from dcnr.inference.compiler import Backend
-    from dcnr.inference.kernels.target import NATIVE, TARGETS
     from dcnr.inference.serving_class import find_backend
+    from dcnr.kernels.target import NATIVE, TARGETS
 
     target = os.environ.get(KERNELS, "").lower() or NATIVE
     if target == "torch":

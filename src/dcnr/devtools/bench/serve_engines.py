@@ -17,10 +17,10 @@ from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder
-from dcnr.inference.kernels.binding import aligned, kernel
-from dcnr.inference.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
-from dcnr.inference.kernels.program import Program
-from dcnr.inference.packing import CacheFile
+from dcnr.kernels.binding import aligned, kernel
+from dcnr.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
+from dcnr.kernels.packing import CacheFile
+from dcnr.kernels.program import Program
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.runtime.supervisor import LocalNetwork
 

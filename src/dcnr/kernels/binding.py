@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from dcnr.inference.kernels.language import F16, F32, I8, I16, I32, I64, Array, Index, Value, trace
-from dcnr.inference.kernels.target import Target, compile_function
+from dcnr.kernels.language import F16, F32, I8, I16, I32, I64, Array, Index, Value, trace
+from dcnr.kernels.target import Target, compile_function
 
 NDArray = np.ndarray[Any, Any]
 Sizes = Mapping[str, int]

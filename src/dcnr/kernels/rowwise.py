@@ -7,9 +7,9 @@ import operator
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dcnr.inference.kernels.arithmetic import at_least, exp, fold, normal_cdf, sigmoid, sqrt, square, total
-from dcnr.inference.kernels.binding import Kernel, Sizes, kernel
-from dcnr.inference.kernels.language import F32, LANES, Array, Value, Variable, constant, loop, select, when
+from dcnr.kernels.arithmetic import at_least, exp, fold, normal_cdf, sigmoid, sqrt, square, total
+from dcnr.kernels.binding import Kernel, Sizes, kernel
+from dcnr.kernels.language import F32, LANES, Array, Value, Variable, constant, loop, select, when
 
 _GELU_TANH: Final = (2 * math.sqrt(2 / math.pi), 0.044715)
 

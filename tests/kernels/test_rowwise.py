@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.inference.kernels import rowwise
-from tests.inference.kernels.running import MAGNITUDES, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
+from dcnr.kernels import rowwise
+from tests.kernels.running import MAGNITUDES, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
 
 ROWS = st.integers(1, 5)
 

@@ -8,8 +8,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 
 from dcnr.errors import UsageError
-from dcnr.inference.kernels.program import Program
-from dcnr.inference.kernels.target import TARGETS, find_target
+from dcnr.kernels.program import Program
+from dcnr.kernels.target import TARGETS, find_target
 
 
 def _runs_here(name):

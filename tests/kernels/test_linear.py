@@ -5,11 +5,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.inference.kernels import arithmetic, linear
-from dcnr.inference.kernels.binding import kernel
-from dcnr.inference.kernels.language import loop
-from dcnr.inference.packing import DTYPES, pack
-from tests.inference.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
+from dcnr.kernels import arithmetic, linear
+from dcnr.kernels.binding import kernel
+from dcnr.kernels.language import loop
+from dcnr.kernels.packing import DTYPES, pack
+from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
 
 MAGNITUDES = st.sampled_from([0.0, 1e-9, 1.0, 1.0, 1e9])
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-from dcnr.inference.kernels.target import Target
+from dcnr.kernels.target import Target
 
 I8, I16, I32, I64, F16, F32, F64 = "i8", "i16", "i32", "i64", "half", "float", "double"
 """Element types, by their names in LLVM."""

@@ -16,9 +16,9 @@ from typing import Final
 
 import numpy as np
 
-from dcnr.inference.kernels.binding import Call, NDArray, aligned
-from dcnr.inference.kernels.language import I64, Array, Value, Variable, constant, emit, intrinsic, repeat, trace, when
-from dcnr.inference.kernels.target import Target, compile_function
+from dcnr.kernels.binding import Call, NDArray, aligned
+from dcnr.kernels.language import I64, Array, Value, Variable, constant, emit, intrinsic, repeat, trace, when
+from dcnr.kernels.target import Target, compile_function
 
 _SERIAL_COST: Final = 100_000
 """The cost (:attr:`Call.cost`) up to which one thread does a whole call faster than two that must exchange its data."""

@@ -1,7 +1,7 @@
 """The kernels of paged attention: writing new keys and values to the KV cache, and attending to it with an online softmax.
 
 A page has, for each KV head, the keys as PAGE / PANEL panels whose columns are positions, then the values as panels whose columns are
-features (:mod:`dcnr.inference.kernels.dots`). The head size is padded with zeros to whole panels. An int16 cache has a scale for each key
+features (:mod:`dcnr.kernels.dots`). The head size is padded with zeros to whole panels. An int16 cache has a scale for each key
 and value, and its sums cannot overflow: queries and keys are scaled to a Euclidean length of 32,000, values to at most 32,000, and the
 attention weights of a page to a sum of 32,000.
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from dcnr.inference.kernels.arithmetic import (
+from dcnr.kernels.arithmetic import (
     at_least,
     at_most,
     exp,
@@ -26,9 +26,9 @@ from dcnr.inference.kernels.arithmetic import (
     to_int16,
     total,
 )
-from dcnr.inference.kernels.binding import Sizes, blocks, kernel
-from dcnr.inference.kernels.dots import PANEL, Prefetcher, cases, dots, pair_of, step_bytes
-from dcnr.inference.kernels.language import (
+from dcnr.kernels.binding import Sizes, blocks, kernel
+from dcnr.kernels.dots import PANEL, Prefetcher, cases, dots, pair_of, step_bytes
+from dcnr.kernels.language import (
     F32,
     I32,
     Array,

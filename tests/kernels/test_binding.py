@@ -4,12 +4,12 @@ import numpy as np
 import pytest
 
 from dcnr.errors import UsageError
-from dcnr.inference.kernels import linear, rowwise
-from dcnr.inference.kernels.binding import kernel
-from dcnr.inference.kernels.language import loop
-from dcnr.inference.kernels.program import Program
-from dcnr.inference.kernels.target import find_target
-from tests.inference.kernels.running import NATIVE
+from dcnr.kernels import linear, rowwise
+from dcnr.kernels.binding import kernel
+from dcnr.kernels.language import loop
+from dcnr.kernels.program import Program
+from dcnr.kernels.target import find_target
+from tests.kernels.running import NATIVE
 
 X = np.zeros((4, 8), np.float32)
 RELU = rowwise.UNARY["relu"]

@@ -24,10 +24,10 @@ import numpy as np
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.inference.kernels.arithmetic import LEAST_SCALE
-from dcnr.inference.kernels.binding import NDArray, aligned, blocks
-from dcnr.inference.kernels.dots import PANEL
-from dcnr.inference.kernels.linear import BLOCK, GROUP, PLANES
+from dcnr.kernels.arithmetic import LEAST_SCALE
+from dcnr.kernels.binding import NDArray, aligned, blocks
+from dcnr.kernels.dots import PANEL
+from dcnr.kernels.linear import BLOCK, GROUP, PLANES
 from dcnr.runtime.durable import replacing
 
 logger = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ def read_rows(parts: Sequence[Parameter], name: str, first: int = 0, end: int | 
 
 @dataclass(frozen=True, slots=True)
 class Matrix:
-    """A packed matrix [outputs, width], with the arrays that :mod:`dcnr.inference.kernels.linear` reads."""
+    """A packed matrix [outputs, width], with the arrays that :mod:`dcnr.kernels.linear` reads."""
 
     outputs: int
     weights: NDArray

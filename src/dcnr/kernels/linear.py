@@ -1,14 +1,14 @@
-"""The kernels of a linear layer: quantization of its input, and the product with a packed matrix (:mod:`dcnr.inference.packing`)."""
+"""The kernels of a linear layer: quantization of its input, and the product with a packed matrix (:mod:`dcnr.kernels.packing`)."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import Final
 
-from dcnr.inference.kernels.arithmetic import at_most, int16_scale, largest_magnitude, to_int16, total
-from dcnr.inference.kernels.binding import blocks, kernel
-from dcnr.inference.kernels.dots import PANEL, Prefetcher, cases, dots, most_rows, step_bytes
-from dcnr.inference.kernels.language import (
+from dcnr.kernels.arithmetic import at_most, int16_scale, largest_magnitude, to_int16, total
+from dcnr.kernels.binding import blocks, kernel
+from dcnr.kernels.dots import PANEL, Prefetcher, cases, dots, most_rows, step_bytes
+from dcnr.kernels.language import (
     BYTES,
     F32,
     Array,

@@ -7,7 +7,7 @@ import operator
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from dcnr.inference.kernels.language import (
+from dcnr.kernels.language import (
     F16,
     F32,
     F64,

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.inference.kernels.arithmetic import fma, widen
-from dcnr.inference.kernels.language import (
+from dcnr.kernels.arithmetic import fma, widen
+from dcnr.kernels.language import (
     BYTES,
     F32,
     I8,

@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.inference.kernels import attention
-from dcnr.inference.kernels.attention import PAGE
-from tests.inference.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, noise, poisoned, run
+from dcnr.kernels import attention
+from dcnr.kernels.attention import PAGE
+from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, noise, poisoned, run
 
 
 def attended(q, k, v, dtype, scale, window, target=NATIVE):
