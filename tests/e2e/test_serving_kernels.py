@@ -6,10 +6,10 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.inference.serving_class import KNOWN_ANSWERS
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e.test_inference import ENDLESS, LENGTH, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
+from tests.inference.test_equal_bits import KNOWN_ANSWERS
 from tests.kernels.running import RUNNABLE
 from tests.waiting import until
 

@@ -16,10 +16,10 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.config import LIMITS
-from dcnr.inference.serving_class import KNOWN_ANSWERS
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_releases import MODEL, Half
+from tests.inference.test_equal_bits import KNOWN_ANSWERS
 from tests.released import SOURCES, unpack
 
 

@@ -16,7 +16,6 @@ from dcnr.inference.layers import runs_in_torch
 from dcnr.kernels.packing import CacheFile
 from dcnr.kernels.program import Program
 from dcnr.kernels.target import find_target
-from dcnr.model import kv_cache_support
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.kv_cache_support import serving_bytes
@@ -24,6 +23,7 @@ from dcnr.model.node_type import TensorSpec
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, published
 from dcnr.model.types import BUILT_IN, CATALOGUE
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from tests.inference.texts import module_of, text_of, weights_of
 
 CONTEXT = 150
@@ -162,7 +162,7 @@ def test_the_table_of_types_with_a_kernel_is_complete():
     assert {*layers._LAYERS, *layers.VIEWS} == {kind.name for kind in BUILT_IN if kind.kernel_families({}, floats)}
 
 
-@pytest.mark.parametrize("precision", kv_cache_support.SERVING_PRECISIONS)
+@pytest.mark.parametrize("precision", WEIGHT_FORMATS)
 @pytest.mark.parametrize("name", ["llama with a tied head", "gpt", "published", "grouped heads"])
 def test_admission_counts_the_bytes_that_the_decoder_has(name, precision, tmp_path):
     network, weights, _, _ = _model(name)

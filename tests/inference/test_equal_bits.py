@@ -9,7 +9,7 @@ import sys
 from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import FAMILIES
 from dcnr.inference.compiler import Backend
-from dcnr.inference.serving_class import KNOWN_ANSWERS, digest_of, known_answer
+from dcnr.inference.serving_class import digest_of, known_answer
 from dcnr.kernels.target import find_target
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -35,6 +35,8 @@ CONFIGS = {
     "starcoder2": SIZES | {"hidden_act": "gelu"},
 }
 TEMPLATES = ("gpt", "llama", "published")
+KNOWN_ANSWERS = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "4eab95d3a70f"}
+"""The released serving classes. They are in fingerprints and stored evidence, and must never change."""
 DIGESTS = {
     "gpt2": "7659513ca4dd",
     "llama": "c7b62623558b",

@@ -4,15 +4,16 @@ import functools
 import importlib
 
 from dcnr.inference import serving_class as classes
-from dcnr.inference.serving_class import KNOWN_ANSWERS, find_backend, serving_class
+from dcnr.inference.serving_class import find_backend, serving_class
 from dcnr.kernels import binding, target
-from dcnr.model.kv_cache_support import SERVING_PRECISIONS
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from tests.inference.test_equal_bits import KNOWN_ANSWERS
 
 
 def test_each_precision_has_one_class_for_all_threads():
     found = [
         {serving_class(precision, find_backend(precision, threads)) for threads in (1, 3)}
-        for precision in SERVING_PRECISIONS
+        for precision in WEIGHT_FORMATS
     ]
     assert found == [{known} for known in KNOWN_ANSWERS.values()]
     assert len(set(KNOWN_ANSWERS.values())) == 3

@@ -45,7 +45,7 @@ def noise(seed, *shape, magnitude=1.0):
 
 def poisoned(*shape, dtype=np.float32):
     """An output array, in which an element that is not written shows."""
-    return np.full(shape, np.nan if dtype == np.float32 else 30_000, dtype)
+    return np.full(shape, np.nan if np.dtype(dtype) == np.float32 else 30_000, dtype)
 
 
 def run(kernel, target=NATIVE, threads=2, **arguments):

@@ -8,19 +8,19 @@ from hypothesis import strategies as st
 from dcnr.kernels import arithmetic, linear
 from dcnr.kernels.binding import kernel
 from dcnr.kernels.language import loop
-from dcnr.kernels.packing import DTYPES, pack
+from dcnr.kernels.packing import pack
+from dcnr.model.weight_formats import GROUP, WEIGHT_FORMATS
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
 
 MAGNITUDES = st.sampled_from([0.0, 1e-9, 1.0, 1.0, 1e9])
 
 
 def product(x, matrix, precision, bias=0.0, target=NATIVE):
-    panels, groups, _ = matrix.scales.shape
-    prepared = poisoned(len(x), groups, linear.GROUP, dtype=DTYPES[precision][1])
+    prepared = poisoned(len(x), matrix.groups, GROUP, dtype=WEIGHT_FORMATS[precision].activation_dtype)
     first = run(linear.quantize, target, x=x, columns=matrix.columns, y=prepared, affine=poisoned(len(x), 2))
-    arrays = {"weights": matrix.weights, "scales": matrix.scales, "bias": np.full((panels, 32), bias, np.float32)}
+    arrays = matrix.arrays | {"bias": np.full((matrix.panels, 32), bias, np.float32)}
     return run(
-        linear.matmul, target, x=first["y"], affine=first["affine"], **arrays, y=poisoned(len(x), matrix.outputs)
+        matrix.MATMUL, target, x=first["y"], affine=first["affine"], **arrays, y=poisoned(len(x), matrix.outputs)
     )["y"]
 
 
@@ -49,7 +49,7 @@ def test_a_nearly_constant_column_that_meets_outliers_gets_small_steps():
     )
 
 
-@pytest.mark.parametrize("precision", DTYPES)
+@pytest.mark.parametrize("precision", WEIGHT_FORMATS)
 @SEEDED
 @given(SEEDS, st.integers(1, 21), WIDTHS, WIDTHS, MAGNITUDES, MAGNITUDES)
 def test_products(precision, seed, rows, outputs, width, size, weight_size):
@@ -74,7 +74,7 @@ def test_the_largest_integer_sums_do_not_overflow(target):
     np.testing.assert_allclose(found, 4096 * signs * signs.T, rtol=1e-5)
 
 
-@pytest.mark.parametrize("precision", DTYPES)
+@pytest.mark.parametrize("precision", WEIGHT_FORMATS)
 @pytest.mark.parametrize("value", [np.nan, np.inf, -np.inf])
 def test_an_activation_that_is_not_finite_is_not_quantized_away(precision, value):
     x = noise(1, 2, 70)

@@ -38,7 +38,7 @@ from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Author, SessionState
-from dcnr.session.recipe import FEATURES, INT8, Recipe
+from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.release import weights_key
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
@@ -218,7 +218,7 @@ def test_the_fastest_pnode_with_room_answers() -> None:
     assert bench.told[1].context == 40
 
 
-OLDER = tuple(feature for feature in FEATURES if feature != INT8)
+OLDER = tuple(feature for feature in FEATURES if feature != "int8")
 
 
 def precisions(bench: Bench) -> dict[str, list[str]]:

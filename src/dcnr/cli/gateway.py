@@ -18,6 +18,7 @@ from dcnr.cli.options import NetworkOption
 from dcnr.cli.parsing import parse_listen, parse_names
 from dcnr.cli.show.output import command, say, warn
 from dcnr.errors import Unavailable, UsageError
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 
 if TYPE_CHECKING:
     import ssl
@@ -67,10 +68,9 @@ ServePrecisionOption = Annotated[
 
 
 def check_precision(precision: str) -> None:
-    from dcnr.model.kv_cache_support import SERVING_PRECISIONS
-
-    if precision not in ("", *SERVING_PRECISIONS):
-        raise UsageError(f"--serve-precision {precision}: expected int8, fp16 or float32")
+    if precision not in ("", *WEIGHT_FORMATS):
+        *others, last = WEIGHT_FORMATS
+        raise UsageError(f"--serve-precision {precision}: expected {', '.join(others)} or {last}")
 
 
 def parse_url(given: str, option: str) -> str:

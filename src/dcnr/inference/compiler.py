@@ -11,10 +11,11 @@ import numpy as np
 from dcnr.inference.kv_cache import KVCache
 from dcnr.inference.rope import Rope, RopeTable
 from dcnr.kernels.binding import Call, Kernel, NDArray, aligned
-from dcnr.kernels.packing import Matrix, Parameter, read_rows
+from dcnr.kernels.matrix import Matrix, Parameter, read_rows
 from dcnr.kernels.target import Target
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
+from dcnr.model.weight_formats import WeightFormat
 
 MAX_TOKENS: Final = 128
 """Number of tokens for which a decoder has buffers. A larger batch is computed in parts."""
@@ -63,7 +64,7 @@ class Compiler:
     """The state that :mod:`dcnr.inference.layers` builds a decoder in."""
 
     backend: Backend
-    precision: str
+    format: WeightFormat
     weights: Weights
     matrices: Mapping[str, Matrix]
     """The packed matrices, by their keys in ``weights``, joined by spaces."""

@@ -16,12 +16,14 @@ from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import VIEWS, add_layer
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import Call, NDArray, aligned
-from dcnr.kernels.packing import CacheFile, Parameter, load_matrices
+from dcnr.kernels.matrix import Parameter
+from dcnr.kernels.packing import CacheFile, load_matrices
 from dcnr.kernels.program import Program
 from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import kernel_families, matrices_of, serving_bytes, state_of, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
 Value = tuple[VNodeId, int]
 """An activation, identified by its VNode and output slot."""
@@ -47,7 +49,7 @@ class Decoder:
         weights: Mapping[str, Parameter],
         *,
         vnodes: Collection[VNodeId] | None = None,
-        precision: str = "int8",
+        precision: str = DEFAULT_FORMAT.name,
         backend: Backend | None = None,
         slots: int = 16,
         kv_tokens: int | None = None,
@@ -72,7 +74,7 @@ class Decoder:
         sources = {" ".join(parts): [weights[key] for key in parts] for parts in keys}
         compiler = Compiler(
             backend=self.backend,
-            precision=precision,
+            format=WEIGHT_FORMATS[precision],
             weights=found,
             matrices=load_matrices(sources, precision, packed, on_progress),
             kv_cache=self.kv_cache,

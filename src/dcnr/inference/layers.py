@@ -15,11 +15,11 @@ from dcnr.inference.rope import Rope
 from dcnr.kernels import attention, linear, rowwise
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import NDArray, blocks
-from dcnr.kernels.dots import PANEL
-from dcnr.kernels.packing import DTYPES, Matrix
+from dcnr.kernels.matrix import Matrix
 from dcnr.model.kv_cache_support import kernel_families, matrices_of
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, integers, number, text
+from dcnr.model.weight_formats import GROUP, PANEL
 
 Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], None]
 """Appends the operations that compute a VNode's output from its inputs."""
@@ -65,8 +65,7 @@ def _embedder(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y:
 
 
 def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None, y: NDArray) -> None:
-    panels, groups, _ = matrix.scales.shape
-    x, y, padded_bias = _flat(x), _flat(y), np.zeros((panels, PANEL), np.float32)
+    x, y, padded_bias = _flat(x), _flat(y), np.zeros((matrix.panels, PANEL), np.float32)
     if bias is not None:
         padded_bias.ravel()[: len(bias)] = bias
     if compiler.backend.target is None:
@@ -74,12 +73,10 @@ def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None
 
         compiler.operations.append(torch_layers.matmul(x, matrix, padded_bias, y))
         return
-    prepared = compiler.temporary("prepared", len(x), groups, linear.GROUP, dtype=DTYPES[compiler.precision][1])
+    prepared = compiler.temporary("prepared", len(x), matrix.groups, GROUP, dtype=compiler.format.activation_dtype)
     affine = compiler.temporary("affine", len(x), 2)
     compiler.call(linear.quantize, x=x, columns=matrix.columns, y=prepared, affine=affine)
-    compiler.call(
-        linear.matmul, x=prepared, affine=affine, weights=matrix.weights, scales=matrix.scales, bias=padded_bias, y=y
-    )
+    compiler.call(matrix.MATMUL, x=prepared, affine=affine, **matrix.arrays, bias=padded_bias, y=y)
 
 
 def _linear(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
@@ -125,7 +122,7 @@ def _paged_attention(
 ) -> None:
     """Attends from ``qkv`` [tokens, heads + 2 * KV heads, size] to the KV cache. ``gain``, ``eps``: of the norm of queries and keys."""
     _, heads, size = y.shape
-    kv_heads, padded, dtype = (qkv.shape[1] - heads) // 2, PANEL * blocks(size, PANEL), DTYPES[compiler.precision][1]
+    kv_heads, padded, dtype = (qkv.shape[1] - heads) // 2, PANEL * blocks(size, PANEL), compiler.format.activation_dtype
     qk = qkv[:, : heads + kv_heads]
     if gain is not None:
         compiler.call(rowwise.norm, x=qk, gain=gain, bias=np.zeros_like(gain), eps=eps, centered=False, y=qk)

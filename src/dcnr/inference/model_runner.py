@@ -18,14 +18,15 @@ from dcnr.inference.decoder import Decoder, Value, served_vnodes
 from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
-from dcnr.inference.serving_class import KNOWN_ANSWERS, serving_class
+from dcnr.inference.serving_class import serving_class
 from dcnr.inference.stored_weights import StoredWeights
 from dcnr.kernels.binding import NDArray
-from dcnr.kernels.packing import LAYOUT, CacheFile
+from dcnr.kernels.packing import CacheFile, matrix_class
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.runtime.ports import PACKED
 
 KV_SLOTS = 2 * LIMITS.max_num_seqs
@@ -135,7 +136,11 @@ def _packed_file(written: Network, settings: dict[str, Any], vnodes: Sequence[VN
     if not settings.get("packed_folder"):
         return None
     files = sorted((vnode, Path(path).name) for vnode, path in settings["files"].items())
-    facts = [KNOWN_ANSWERS[settings["precision"]], LAYOUT, written.id, settings["rewrites"], files, vnodes]
+    known_answer, layout = (
+        WEIGHT_FORMATS[settings["precision"]].known_answer,
+        matrix_class(settings["precision"]).LAYOUT,
+    )
+    facts = [known_answer, layout, written.id, settings["rewrites"], files, vnodes]
     own = hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
     return CacheFile(
         Path(settings["packed_folder"]) / own, [name for _, name in files], settings.get("packed_bytes_most", math.inf)

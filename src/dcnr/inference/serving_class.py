@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Mapping
 from typing import Any, Final
 
 import numpy as np
@@ -18,14 +17,9 @@ from dcnr.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.network import Network
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.protocol.inference import Sampling
 
-KNOWN_ANSWERS: Final[Mapping[str, str]] = {
-    "int8": "f4a903751bc3",
-    "fp16": "c1d4f8ee5d71",
-    "float32": "4eab95d3a70f",
-}
-"""By precision, the digest of :func:`known_answer`, which is the serving class. A change of the arithmetic must change it."""
 _CONTEXT, _VOCABULARY = 81, 300
 _CHUNKS: Final = (1, 2, 3, 4, 71)
 _SAMPLINGS: Final = (
@@ -46,8 +40,8 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
         return Backend(
             target=None, threads=threads, fallback=f"this version of llvmlite does not fit ({error}): {INSTALL}"
         )
-    if digest != KNOWN_ANSWERS[precision]:
-        reason = f"their known-answer test gave {digest} on this CPU ({found.cpu}), expected {KNOWN_ANSWERS[precision]}"
+    if digest != WEIGHT_FORMATS[precision].known_answer:
+        reason = f"their known-answer test gave {digest} on this CPU ({found.cpu}), expected {WEIGHT_FORMATS[precision].known_answer}"
         return Backend(target=None, threads=threads, fallback=reason)
     return Backend(target=found, threads=threads)
 
@@ -55,8 +49,8 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
 def serving_class(precision: str, backend: Backend, numeric_class: str = "") -> str:
     """The serving class of a process. ``numeric_class``: that of its torch, if a VNode runs there, whose bits depend on the CPU."""
     if not numeric_class:
-        return KNOWN_ANSWERS[precision]
-    facts = f"{KNOWN_ANSWERS[precision]} {backend.target is None} {numeric_class}"
+        return WEIGHT_FORMATS[precision].known_answer
+    facts = f"{WEIGHT_FORMATS[precision].known_answer} {backend.target is None} {numeric_class}"
     return hashlib.sha256(facts.encode()).hexdigest()[:12]
 
 

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from dcnr.ids import VNodeId
-from dcnr.kernels.packing import Parameter
+from dcnr.kernels.matrix import Parameter
 from dcnr.model.adapters import parts
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
@@ -27,7 +27,7 @@ _DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8"}
 
 @dataclass(frozen=True, slots=True)
 class _LazyRows:
-    """A :class:`~dcnr.kernels.packing.Parameter`: the rows from ``first`` on of a tensor whose ranges ``read`` returns."""
+    """A :class:`~dcnr.kernels.matrix.Parameter`: the rows from ``first`` on of a tensor whose ranges ``read`` returns."""
 
     shape: tuple[int, ...]
     read: Callable[[int, int], Array]

@@ -11,19 +11,17 @@ from typing import Final
 
 import numpy as np
 import torch
-from torch import Tensor
 from torch.nn import functional
 
 from dcnr.compute.library import LIBRARY
 from dcnr.inference.compiler import MAX_TOKENS, Compiler
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import NDArray
-from dcnr.kernels.dots import PANEL
-from dcnr.kernels.linear import GROUP, PLANES
-from dcnr.kernels.packing import Matrix
+from dcnr.kernels.matrix import Matrix
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Call
 from dcnr.model.types import CATALOGUE
+from dcnr.model.weight_formats import GROUP, PANEL
 
 _TILE_ELEMENTS: Final = 1 << 18
 """Number of weights that are dequantized at a time: as float32, they stay in the CPU's cache."""
@@ -50,16 +48,9 @@ def by_training_kernel(
 
 def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[int], None]:
     """Multiplies by a packed matrix, which is dequantized tile by tile, so that it needs no more memory than with the kernels."""
-    panels, groups, _ = matrix.scales.shape
-    pair, step = 2 if matrix.weights.dtype == np.int8 else 1, max(1, _TILE_ELEMENTS // (PANEL * groups * GROUP))
+    panels, groups = matrix.panels, matrix.groups
+    step = max(1, _TILE_ELEMENTS // (PANEL * groups * GROUP))
     column_scales, offsets = torch.tensor(matrix.columns)
-
-    def dequantized(first: int) -> Tensor:
-        planes = matrix.weights[:, first : first + step].reshape(
-            PLANES, -1, groups, GROUP // (PLANES * pair), PANEL, pair
-        )
-        values = torch.tensor(planes).permute(1, 2, 3, 0, 5, 4).reshape(-1, groups, GROUP, PANEL)
-        return (values * torch.tensor(matrix.scales[first : first + step, :, None])).view(-1, groups * GROUP, PANEL)
 
     @torch.inference_mode()
     def run(count: int) -> None:
@@ -67,7 +58,7 @@ def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[i
         scaled = [functional.pad(row * column_scales, (0, groups * GROUP - len(row))) for row in rows]
         results = torch.empty(len(rows), panels, PANEL)
         for first in range(0, panels, step):
-            tile = dequantized(first)
+            tile = torch.tensor(matrix.dequantize_panels(first, min(first + step, panels)))
             for row, result in zip(scaled, results, strict=True):
                 result[first : first + step] = row @ tile
         results += torch.stack([row @ offsets for row in rows])[:, None, None] + torch.tensor(bias)
@@ -89,9 +80,7 @@ def paged_attention(
     """Attends to the KV cache, which has fp16 in place of the kernels' int16. The arguments are those of the native layer."""
     _, heads, size = y.shape
     kv_heads, places, tables = (qkv.shape[1] - heads) // 2, compiler.places, compiler.kv_cache.tables
-    cache = compiler.kv_cache.claim(
-        (PAGE, 2 * kv_heads, size), np.float16 if compiler.precision == "int8" else np.float32
-    )
+    cache = compiler.kv_cache.claim((PAGE, 2 * kv_heads, size), f"float{8 * compiler.format.activation_bytes}")
 
     @torch.inference_mode()
     def run(count: int) -> None:

@@ -27,7 +27,7 @@ from dcnr.kernels.arithmetic import (
     total,
 )
 from dcnr.kernels.binding import Sizes, blocks, kernel
-from dcnr.kernels.dots import PANEL, Prefetcher, cases, dots, pair_of, step_bytes
+from dcnr.kernels.dots import Prefetcher, cases, dots, pair_of, step_bytes
 from dcnr.kernels.language import (
     F32,
     I32,
@@ -42,6 +42,7 @@ from dcnr.kernels.language import (
     zeros,
 )
 from dcnr.model.inference_memory import KV_PAGE
+from dcnr.model.weight_formats import PANEL
 
 PAGE: Final = KV_PAGE
 _QUERIES: Final = 4

@@ -4,7 +4,7 @@ It is the only code that differs between targets. Each lane holds one column's s
 float sums go through the elements one by one.
 
 A *panel* holds :data:`PANEL` columns as [length / pair, PANEL, pair], where ``pair`` is 2 for integers and 1 for floats. Its steps along
-the first axis lie in turn in one or more *planes*.
+the first axis lie alternately in one or more *planes*.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ from dcnr.kernels.language import (
     when,
     zeros,
 )
+from dcnr.model.weight_formats import PANEL
 
-PANEL: Final = LANES
+assert PANEL == LANES
 _CACHE_LINE: Final = 64
 _PMADDWD: Final = {16: "x86.sse2.pmadd.wd", 32: "x86.avx2.pmadd.wd", 64: "x86.avx512.pmaddw.d.512"}
 """The instruction that multiplies int16 values and adds the products in pairs, by the bytes of a register."""
@@ -88,17 +89,17 @@ def dots(planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefet
     for first in range(0, PANEL, columns * registers):
         lanes = columns if target().x86 else columns * pair
         sums = [[Variable(zeros(I32 if integers else F32, lanes)) for _ in range(registers)] for _ in rows]
-        for turn in loop(0, (length + (count * pair - 1)) // (count * pair)):
+        for step in loop(0, (length + (count * pair - 1)) // (count * pair)):
             for plane in range(count):
                 ahead = Array(prefetcher.pointer.get(), planes.kind, planes.shape, planes.stride)[plane].pointer
                 for offset in range(0, step_bytes(planes.kind) // passes, _CACHE_LINE):
                     prefetch(moved(ahead, offset))
-                starts = (turn * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
+                starts = (step * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
                 weights = [planes[plane].load(start, columns * pair) for start in starts]
                 weights = [part.cast("sext", I16) if part.kind == I8 else widen(part) for part in weights]
                 for row, row_sums in zip(rows, sums, strict=True):
                     # Four bytes of the row: a float32, or a pair of int16.
-                    word = Array(row.pointer, I32, ()).load(turn * count + plane).splat(columns).view(row.kind)
+                    word = Array(row.pointer, I32, ()).load(step * count + plane).splat(columns).view(row.kind)
                     for part, part_sums in zip(weights, row_sums, strict=True):
                         part_sums.set(_accumulate(part_sums.get(), part, word))
             prefetcher.pointer.set(moved(prefetcher.pointer.get(), (prefetcher.pace_bytes + (passes - 1)) // passes))

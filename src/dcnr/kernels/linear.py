@@ -1,4 +1,4 @@
-"""The kernels of a linear layer: quantization of its input, and the product with a packed matrix (:mod:`dcnr.kernels.packing`)."""
+"""The kernels of a linear layer: quantization of its input, and the product with a packed matrix (:mod:`dcnr.kernels.formats.grouped`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from dcnr.kernels.arithmetic import at_most, int16_scale, largest_magnitude, to_int16, total
 from dcnr.kernels.binding import blocks, kernel
-from dcnr.kernels.dots import PANEL, Prefetcher, cases, dots, most_rows, step_bytes
+from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, step_bytes
 from dcnr.kernels.language import (
     BYTES,
     F32,
@@ -23,11 +23,10 @@ from dcnr.kernels.language import (
     select,
     zeros,
 )
+from dcnr.model.weight_formats import GROUP, PANEL
 
-GROUP: Final = 64
-"""Number of weights of a row that share a scale. Their products with int16 activations sum to less than 2**28."""
 PLANES: Final = 4
-"""Number of distant places over which a matrix is spread, because a core reads several streams from memory faster than one."""
+"""Number of distant regions of memory over which a matrix is spread, because a core reads several streams from memory faster than one."""
 BLOCK: Final = GROUP * PANEL // PLANES
 """Elements that a plane has of one group of one panel."""
 _PREFETCH_BYTES: Final = 1024

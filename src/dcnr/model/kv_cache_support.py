@@ -8,11 +8,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.declarations import StateSpec
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
-
-_BYTES = {"int8": (1, 2), "fp16": (2, 4), "float32": (4, 4)}
-"""Bytes per weight and per element of the KV cache, by precision."""
-SERVING_PRECISIONS = tuple(_BYTES)
-"""The precisions in which weights can be served, the default first."""
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 
 
 def why_no_kv_cache(network: Network) -> str:
@@ -60,9 +56,9 @@ def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
     """Returns the bytes of the weights of ``vnodes`` (``None`` = all) for inference, and the bytes of their KV cache per token.
 
-    ``network``: the model as rewritten for serving. ``precision``: one of :data:`SERVING_PRECISIONS`.
+    ``network``: the model as rewritten for serving. ``precision``: the name of a weight format.
     """
-    weight_bytes, cache_bytes = _BYTES[precision]
+    format = WEIGHT_FORMATS[precision]
     sizes: dict[tuple[VNodeId, tuple[str, ...], bool], int] = {}
     position = 0
     for vnode in network.upstream([network.results[0].node_id]) if vnodes is None else vnodes:
@@ -74,13 +70,8 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
             specs |= {spec.name: (info.tied_to, spec) for spec in shared if spec.name == kind.tensor}
         for names in matrices_of(info):
             if parts := [specs.pop(name) for name in names if name in specs]:
-                rows, width = _padded(sum(spec.shape[0] for _, spec in parts), 32), parts[0][1].shape[1]
-                # A float32 scale for every 64 weights of a row, and two numbers for each column.
-                sizes[parts[0][0], names, True] = rows * _padded(width, 64) // 64 * (64 * weight_bytes + 4) + 8 * width
+                rows, width = sum(spec.shape[0] for _, spec in parts), parts[0][1].shape[1]
+                sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width)
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
-        position += sum(spec.elements * (cache_bytes if spec.quantized else 4) for spec in state_of(info))
+        position += sum(spec.elements * (format.activation_bytes if spec.quantized else 4) for spec in state_of(info))
     return sum(sizes.values()), position
-
-
-def _padded(size: int, block: int) -> int:
-    return size + -size % block

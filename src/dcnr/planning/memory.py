@@ -13,6 +13,7 @@ from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.refusals import memory_saving_hint
@@ -31,7 +32,7 @@ def inference_bytes(written: Network) -> int | None:
     network = rewritten(written, SERVING)
     if why_no_kv_cache(network):
         return None
-    need = memory(network, "int8", LIMITS)
+    need = memory(network, DEFAULT_FORMAT.name, LIMITS)
     return need.fixed + need.least
 
 

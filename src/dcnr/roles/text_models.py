@@ -24,6 +24,7 @@ from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
+from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.dataset import tokenizer_key
@@ -210,7 +211,9 @@ class TextModels:
             return context
         if network not in self._networks:
             self._networks[network] = await asyncio.to_thread(analysed, (await self._client.network(network))[1])
-        return expected_context(self._networks[network], self._precision or "int8", nodes, self._client.limits)
+        return expected_context(
+            self._networks[network], self._precision or DEFAULT_FORMAT.name, nodes, self._client.limits
+        )
 
     async def model(self, name: str) -> TextModel:
         model = await self._model(name)

@@ -11,6 +11,7 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.model.lora import LoRA
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
@@ -40,8 +41,6 @@ INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
 LONG_CONTEXT = "long-context"
 """Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
-INT8 = "int8"
-"""Name of the PNode feature of serving with int8 weights, which no recipe needs."""
 LORA = "lora"
 """Name of the PNode feature of training and serving models with LoRA adapters."""
 RELEASES = "releases"
@@ -473,7 +472,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
     LONG_CONTEXT: lambda *_: False,
-    INT8: lambda *_: False,
+    **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
 }
 """Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is
 only placed on PNodes that have announced the features that it needs. A PNode announces all that its code lists here."""

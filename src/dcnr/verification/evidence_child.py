@@ -24,8 +24,8 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.io import node_packages
-from dcnr.model.kv_cache_support import SERVING_PRECISIONS
 from dcnr.model.network import Network
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
@@ -198,7 +198,7 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     from dcnr.inference.model_runner import load
     from dcnr.roles.serving import chosen_backend, load_vocabulary
 
-    if evidence.precision not in SERVING_PRECISIONS:
+    if evidence.precision not in WEIGHT_FORMATS:
         raise ComputeError(f"this version does not know the precision {evidence.precision!r:.40}")
     answer = evidence.answer
     ask = answer.question

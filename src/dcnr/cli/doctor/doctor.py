@@ -20,6 +20,7 @@ from dcnr.cli.up import is_free
 from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
+from dcnr.model.weight_formats import DEFAULT_FORMAT
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo
@@ -61,12 +62,12 @@ def check_kernels() -> Check:
     from dcnr.roles.serving import FALLBACK, chosen_backend
 
     try:
-        backend = chosen_backend("int8", 1)
+        backend = chosen_backend(DEFAULT_FORMAT.name, 1)
     except UsageError as error:
         return Check(name="kernels", found=str(error), fix="correct or unset the variable: no model is served")
     if backend.target is None:
         return Check(name="kernels", found=f"not used: {backend.fallback}", fix=f"correct that on a PNode: {FALLBACK}")
-    return Check(name="kernels", found=f"int8 for {backend.target.cpu}, with the known answer")
+    return Check(name="kernels", found=f"{DEFAULT_FORMAT.name} for {backend.target.cpu}, with the known answer")
 
 
 def check_port(name: str, port: int) -> Check:

@@ -36,6 +36,7 @@ from dcnr.model.node_type import (
     text,
     vector,
 )
+from dcnr.model.weight_formats import PANEL
 
 
 def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
@@ -81,11 +82,11 @@ def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Ten
 
 
 def _kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
-    """Declares a token's key and value for each KV head, padded to whole vectors of the kernels, and their scales."""
+    """Declares a token's key and value for each KV head, padded to whole panels, and their scales."""
     heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
     size = integer(settings, "head_dim")
     return (
-        StateSpec(per="token", shape=(heads, 2, size + -size % 32), quantized=True),
+        StateSpec(per="token", shape=(heads, 2, size + -size % PANEL), quantized=True),
         StateSpec(per="token", shape=(heads, 2)),
     )
 

@@ -1,4 +1,4 @@
-"""Chooses the precision of a model whose clients ask for none, in a network that may have PNodes without int8."""
+"""Chooses the precision of a model whose clients ask for none, in a network that may have PNodes without the default format."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from collections.abc import Sequence
 from itertools import product
 
 from dcnr.membership.roster import Node
+from dcnr.model.weight_formats import DEFAULT_FORMAT, FALLBACK_FORMAT
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import choose_pnode
 from dcnr.orchestrator.inference.replicas import ModelVersion, ReplicaSet
 from dcnr.orchestrator.inference.splitting import divide
-from dcnr.session.recipe import INT8
 
 
 def default_precision(weights: ModelVersion, current: Sequence[ReplicaSet], effects: Effects) -> str:
-    """Returns ``int8``, unless only ``fp16`` has or can get a replica; trusted PNodes count first. ``current``: the replica sets that serve
-    the model's name, and that are about to."""
-    if all(INT8 in node.capabilities.features for node in effects.nodes.values() if node.usable):
-        return "int8"
+    """Returns the default format, unless only the fallback has or can get a replica; trusted PNodes count first. ``current``: the replica
+    sets that serve the model's name, and that are about to."""
+    if all(DEFAULT_FORMAT.feature in node.capabilities.features for node in effects.nodes.values() if node.usable):
+        return DEFAULT_FORMAT.name
     if len({each.weights.precision for each in current}) > 1 and current[-1].replicas:
         return current[-1].weights.precision  # A change that has begun is finished.
-    for trusted, precision in product((True, False), ("int8", "fp16")):
+    for trusted, precision in product((True, False), (DEFAULT_FORMAT.name, FALLBACK_FORMAT.name)):
         version = weights.in_precision(precision)
         sets = [each for each in current if each.weights.precision == precision]
         failed = {peer: why for each in sets for peer, why in each.recent_failures().items()}
@@ -31,4 +31,4 @@ def default_precision(weights: ModelVersion, current: Sequence[ReplicaSet], effe
             or (trusted and divide(version.layout, version.need, effects, failed))
         ):
             return precision
-    return "int8"
+    return DEFAULT_FORMAT.name

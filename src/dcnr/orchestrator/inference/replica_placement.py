@@ -11,9 +11,10 @@ from dcnr.membership.roster import Node
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
+from dcnr.model.weight_formats import FALLBACK_FORMAT, PAGED_KV_CACHE, WeightFormat
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.recipe import INFERENCE, INT8, LONG_CONTEXT, LORA
+from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
@@ -35,13 +36,12 @@ class ReplicaNeeds:
     size_bytes: int
     """Least memory with which a PNode can serve the model."""
     older_extra_bytes: int = 0
-    """Further memory that a PNode without int8 asks for: it keeps tied matrices twice, and its KV cache has no pages."""
+    """Further memory that a PNode without a paged KV cache asks for. It also keeps tied matrices twice."""
     flops: int
     """Floating-point operations per token."""
     lora: bool = False
     """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
-    int8: bool = False
-    """Whether the weights are served as int8, which an older PNode does not know."""
+    format: WeightFormat
     node_types: frozenset[str]
     memory: InferenceMemory
 
@@ -120,8 +120,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "too old to serve models, upgrade it"
     if need.lora and LORA not in node.capabilities.features:
         return "too old to serve LoRA adapters, upgrade it"
-    if need.int8 and INT8 not in node.capabilities.features:
-        return "too old to serve int8 weights, upgrade it or ask for fp16"
+    if need.format.feature not in ("", *node.capabilities.features):
+        return f"too old to serve {need.format.name} weights, upgrade it or ask for {FALLBACK_FORMAT.name}"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:
         return "without the node types of this model, install the version or package that has them"
@@ -135,7 +135,7 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
         return "finishing its last requests of this model before it begins again"
     held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
     free = effects.nodes.free_bytes(node, None) + held
-    size_bytes = need.size_bytes + need.older_extra_bytes * (INT8 not in node.capabilities.features)
+    size_bytes = need.size_bytes + need.older_extra_bytes * (PAGED_KV_CACHE not in node.capabilities.features)
     if free < size_bytes:
         return f"less memory than the {mb(size_bytes)} that the model needs for inference"
     return ""

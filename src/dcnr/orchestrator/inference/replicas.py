@@ -19,6 +19,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
@@ -76,7 +77,7 @@ class ModelVersion:
     def need(self) -> ReplicaNeeds:
         network, limits = self.network, self.owner.effects.limits
         size, older_bytes = memory(network, self.precision, limits), 0
-        if self.precision != "int8":
+        if not WEIGHT_FORMATS[self.precision].feature:
             whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
             older_bytes = limits.serving_overhead_bytes + whole
         return ReplicaNeeds(
@@ -85,7 +86,7 @@ class ModelVersion:
             size_bytes=size.fixed + size.least,
             older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
             lora=bool(self.owner.network.adapters),
-            int8=self.precision == "int8",
+            format=WEIGHT_FORMATS[self.precision],
             flops=2 * network.parameter_count,
             node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
             memory=size,

@@ -15,6 +15,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
 from dcnr.protocol import messages as m
@@ -80,7 +81,7 @@ def layout_of(network: Network, precision: str) -> ModelLayout:
         weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
         declared=declared_length(network.definition),
-        paged=precision == "int8",
+        paged=bool(WEIGHT_FORMATS[precision].feature),
     )
 
 

@@ -12,10 +12,11 @@ from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Se
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import max_context, memory
-from dcnr.model.kv_cache_support import SERVING_PRECISIONS, why_no_kv_cache
+from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.memory import mb
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import LinkManager
@@ -153,7 +154,7 @@ class LocalReplicas:
             reason = why_no_kv_cache(network)
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
-            if message.precision not in SERVING_PRECISIONS:
+            if message.precision not in WEIGHT_FORMATS:
                 reason = f"this PNode does not know the precision {message.precision!r:.40}, upgrade it"
             if message.parts and part is None:
                 reason = "no pipeline stage of the model is for this PNode"

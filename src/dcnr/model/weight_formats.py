@@ -1,0 +1,77 @@
+"""The table of the formats in which weight matrices are served, as ggml's type traits. Users and the protocol call one a ``precision``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+PANEL: Final = 32
+"""Number of a matrix's rows that the kernels multiply together. Matrices are padded to whole panels."""
+GROUP: Final = 64
+"""Number of a row's weights whose products are summed before they are scaled. With int16 activations, the sum stays below 2**28."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WeightFormat:
+    """One way to store a matrix for the native kernels."""
+
+    name: str
+    packing: str
+    """The module of :mod:`dcnr.kernels.formats` that packs a matrix and has the kernel that multiplies by it."""
+    weight_dtype: str
+    """The NumPy dtype of the packed weights."""
+    activation_dtype: str
+    """The NumPy dtype of the activations that multiply the weights, and of the KV cache: ``int16`` or ``float32``."""
+    group_bytes: int
+    """Bytes of :data:`GROUP` weights with their scales."""
+    feature: str = ""
+    """The feature by which a PNode announces the format; '' = every PNode that serves models has it."""
+    known_answer: str
+    """Digest of the base kernels' known-answer test in this format. It is part of fingerprints and stored evidence, and never changes."""
+
+    @property
+    def activation_bytes(self) -> int:
+        return {"int16": 2, "float32": 4}[self.activation_dtype]
+
+    def matrix_bytes(self, rows: int, width: int) -> int:
+        """Returns the size of a packed matrix: whole panels and groups, and a float32 scale and offset for each column."""
+        return (rows + -rows % PANEL) * -(-width // GROUP) * self.group_bytes + 8 * width
+
+
+WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
+    each.name: each
+    for each in (
+        WeightFormat(
+            name="int8",
+            packing="grouped",
+            weight_dtype="int8",
+            activation_dtype="int16",
+            group_bytes=GROUP + 4,
+            feature="int8",
+            known_answer="f4a903751bc3",
+        ),
+        WeightFormat(
+            name="fp16",
+            packing="grouped",
+            weight_dtype="float16",
+            activation_dtype="float32",
+            group_bytes=2 * GROUP + 4,
+            known_answer="c1d4f8ee5d71",
+        ),
+        WeightFormat(
+            name="float32",
+            packing="grouped",
+            weight_dtype="float32",
+            activation_dtype="float32",
+            group_bytes=4 * GROUP + 4,
+            known_answer="4eab95d3a70f",
+        ),
+    )
+}
+DEFAULT_FORMAT: Final = WEIGHT_FORMATS["int8"]
+"""The format of a model whose clients ask for none."""
+FALLBACK_FORMAT: Final = WEIGHT_FORMATS["fp16"]
+"""The format that replaces the default if only PNodes without its feature can serve a model."""
+PAGED_KV_CACHE: Final = DEFAULT_FORMAT.feature
+"""The feature by which a PNode with a paged KV cache is recognized. Every PNode that announces a format has one."""
