@@ -159,7 +159,9 @@ def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypa
 
 def test_the_table_of_types_with_a_kernel_is_complete():
     floats = (TensorSpec(shape=(3, 4), dtype="float32"),)
-    assert {*layers._LAYERS, *layers.VIEWS} == {kind.name for kind in BUILT_IN if kind.kernel_families({}, floats)}
+    assert {*layers.kernel_family("base").layers, *layers.VIEWS} == {
+        kind.name for kind in BUILT_IN if "base" in kind.kernel_families({}, floats)
+    }
 
 
 @pytest.mark.parametrize("precision", WEIGHT_FORMATS)

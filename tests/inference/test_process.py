@@ -82,7 +82,7 @@ class Process:
             group, work, _ = unpack_batch(data[frames.HEAD_BYTES :])
             if group == 0:
                 self.now += 0.1
-                self.inbox.append((frames.PART, 0, pack_sampled(group, [(7, None) for _ in work.questions])))
+                self.inbox.append((frames.PART, 0, pack_sampled(group, [(7, None) for _ in work.queries])))
 
     def flush(self):
         pass

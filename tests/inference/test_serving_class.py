@@ -7,12 +7,14 @@ from dcnr.inference import serving_class as classes
 from dcnr.inference.serving_class import find_backend, serving_class
 from dcnr.kernels import binding, target
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from tests.inference.test_equal_bits import KNOWN_ANSWERS
+from tests.inference.test_equal_bits import KNOWN_ANSWERS, network_of
+
+LLAMA = network_of("llama")
 
 
 def test_each_precision_has_one_class_for_all_threads():
     found = [
-        {serving_class(precision, find_backend(precision, threads)) for threads in (1, 3)}
+        {serving_class(LLAMA, precision, find_backend(precision, threads)) for threads in (1, 3)}
         for precision in WEIGHT_FORMATS
     ]
     assert found == [{known} for known in KNOWN_ANSWERS.values()]
@@ -21,7 +23,7 @@ def test_each_precision_has_one_class_for_all_threads():
 
 
 def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypatch):
-    monkeypatch.setattr("dcnr.inference.layers._QK_EPS", 2e-6)
+    monkeypatch.setattr("dcnr.inference.layers.base._QK_EPS", 2e-6)
     backend = find_backend("int8", 2)
     assert (backend.target, backend.threads) == (None, 2)
     assert "known-answer test" in backend.fallback
@@ -43,7 +45,7 @@ def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):
 
 def test_torch_has_a_class_for_each_cpu():
     fallback, native = find_backend("int8", 1, "pentium"), find_backend("int8", 1)
-    found = {serving_class("int8", backend, cpu) for backend in (fallback, native) for cpu in "ab"}
+    found = {serving_class(LLAMA, "int8", backend, cpu) for backend in (fallback, native) for cpu in "ab"}
     assert len(found - {KNOWN_ANSWERS["int8"]}) == 4
 
 

@@ -15,7 +15,7 @@ def attended(q, k, v, dtype, scale, window, target=NATIVE):
     (rows, heads, size), kv_heads = q.shape, k.shape[1]
     pages, padded = -(-rows // PAGE), size + -size % 32
     cache = {
-        "places": np.stack([np.ones(rows, np.int64), np.arange(rows)], 1),
+        "locations": np.stack([np.ones(rows, np.int64), np.arange(rows)], 1),
         "tables": np.stack([np.zeros(pages, np.int64), np.arange(pages)[::-1]]),
         "cache": poisoned(pages, kv_heads, 2, padded, PAGE, dtype=dtype),
         "cache_scales": poisoned(pages, kv_heads, 2, PAGE),

@@ -88,8 +88,8 @@ def test_softmax(seed, rows, width, magnitude, factor):
 @SEEDED
 @given(SEEDS, ROWS, st.integers(1, 3), WIDTHS, MAGNITUDES)
 def test_rotate(seed, rows, heads, width, magnitude):
-    x, turns = noise(seed, rows, heads, 2, width, magnitude=magnitude), noise(seed + 1, rows, 2, width)
-    (a, b), (cos, sin) = np.moveaxis(x, 2, 0), np.moveaxis(turns[:, None], 2, 0)
+    x, cos_sin = noise(seed, rows, heads, 2, width, magnitude=magnitude), noise(seed + 1, rows, 2, width)
+    (a, b), (cos, sin) = np.moveaxis(x, 2, 0), np.moveaxis(cos_sin[:, None], 2, 0)
     assert np.array_equal(
-        run(rowwise.rotate, x=x, turns=turns)["x"], np.stack([a * cos - b * sin, b * cos + a * sin], 2)
+        run(rowwise.rotate, x=x, cos_sin=cos_sin)["x"], np.stack([a * cos - b * sin, b * cos + a * sin], 2)
     )

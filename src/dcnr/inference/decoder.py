@@ -13,7 +13,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Operation, Weights
 from dcnr.inference.kv_cache import KVCache, Row
-from dcnr.inference.layers import VIEWS, add_layer
+from dcnr.inference.layers import add_layer, is_view
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import Call, NDArray, aligned
 from dcnr.kernels.matrix import Parameter
@@ -21,7 +21,7 @@ from dcnr.kernels.packing import CacheFile, load_matrices
 from dcnr.kernels.program import Program
 from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
-from dcnr.model.kv_cache_support import kernel_families, matrices_of, serving_bytes, state_of, why_no_kv_cache
+from dcnr.model.kv_cache_support import matrices_of, serving_bytes, state_of, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
@@ -80,9 +80,9 @@ class Decoder:
             kv_cache=self.kv_cache,
             context=self.context,
         )
-        self._places, self._tokens = compiler.places, np.zeros(MAX_TOKENS, np.int64)
+        self._locations, self._tokens = compiler.locations, np.zeros(MAX_TOKENS, np.int64)
         self._build(network, infos, compiler)
-        self._turns = tuple(compiler.turns.values())
+        self._ropes = tuple(compiler.ropes.values())
 
     def _build(self, network: Network, infos: Sequence[VNodeInfo], compiler: Compiler) -> None:
         edges, result = network.definition.edges, network.results[0]
@@ -104,12 +104,12 @@ class Decoder:
         results = self.leaving or ((result.node_id, result.slot_id),)
         buffers = _Buffers(network, Counter((*read, *results)))
         self._inputs = [buffers.allocate(value) for value in self.entering]
-        split, self._live = 0, [self._tokens, self._places, *self._inputs]
+        split, self._live = 0, [self._tokens, self._locations, *self._inputs]
         for info in infos:
             vnode = info.node.id
             inputs = [self._tokens if source is None else buffers[source] for source in sources[vnode]]
             values = [(vnode, slot) for slot in range(len(info.outputs))]
-            if info.node.type in VIEWS and kernel_families(info):
+            if is_view(info):
                 for value in values:
                     buffers.share(value, inputs[0])
             else:
@@ -117,11 +117,11 @@ class Decoder:
             for source in filter(None, sources[vnode]):
                 buffers.release(source)
             if state_of(info):
-                split, self._live = len(compiler.operations), [self._tokens, self._places, *buffers.live()]
+                split, self._live = len(compiler.operations), [self._tokens, self._locations, *buffers.live()]
         self._outputs = [buffers[value] for value in results]
         operations = compiler.operations
         self._whole, self._body, self._head = map(self._programs, (operations, operations[:split], operations[split:]))
-        """All operations; those up to the last attention, which every token needs; and the later ones, which only its logits need."""
+        """All operations; those up to the last VNode with state, which every token needs; and the later ones, which only its logits need."""
 
     def _programs(self, operations: Sequence[Operation]) -> list[Callable[[int], None]]:
         """Joins each run of kernel calls into one program."""
@@ -139,10 +139,10 @@ class Decoder:
     def step(
         self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[NDArray] = ()
     ) -> tuple[NDArray, ...]:
-        """Computes rows and caches their keys and values. Returns the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
+        """Computes rows and caches their keys and values. Reropes the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
 
         :meth:`KVCache.place` says which rows are allowed. A pipeline stage takes ``entering`` [rows, ..], and unless it is the last one, it
-        returns :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
+        reropes :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
         """
         wanted = range(len(rows)) if logits_rows is None or self.leaving else logits_rows
         shapes = [(len(rows), *buffer.shape[1:]) for buffer in self._inputs]
@@ -166,10 +166,10 @@ class Decoder:
 
     def _run(self, rows: NDArray, chosen: list[int], entering: Sequence[NDArray]) -> None:
         count = len(rows)
-        self._places[:count], self._tokens[:count] = rows[:, :2], rows[:, 2]
+        self._locations[:count], self._tokens[:count] = rows[:, :2], rows[:, 2]
         for buffer, value in zip(self._inputs, entering, strict=True):
             buffer[:count] = value
-        for table, buffer in self._turns:
+        for table, buffer in self._ropes:
             buffer[:count] = table[rows[:, 1]]
         for program in self._whole if len(chosen) == count else self._body:
             program(count)

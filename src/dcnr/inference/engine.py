@@ -30,7 +30,9 @@ class _Request:
 class Engine:
     """Serves requests with continuous batching. It uses the given ``slots`` of the KV cache, with memory for ``kv_tokens`` in all."""
 
-    def __init__(self, *, slots: range, kv_tokens: int, context: int, limits: Limits) -> None:
+    def __init__(
+        self, *, slots: range, kv_tokens: int, context: int, limits: Limits, prefix_caching: bool = True
+    ) -> None:
         self.scheduler = Scheduler(
             slots=slots,
             num_blocks=kv_tokens // PAGE,
@@ -38,6 +40,7 @@ class Engine:
             max_num_seqs=min(limits.max_num_seqs, len(slots)),
             token_budget=limits.prefill_token_budget,
             mixed_token_budget=limits.mixed_prefill_token_budget,
+            prefix_caching=prefix_caching,
         )
         self.max_model_len = min(context, self.scheduler.max_model_len)
         self.requests: dict[Sequence, _Request] = {}
@@ -91,7 +94,7 @@ class Engine:
             copies=scheduled.copies,
             rows=scheduled.rows,
             wanted=[row.row for row in scheduled.logits],
-            questions=[self._query(row) for row in scheduled.logits],
+            queries=[self._query(row) for row in scheduled.logits],
         )
 
     def _query(self, row: LogitsRow) -> TokenQuery:

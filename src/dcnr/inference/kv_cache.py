@@ -15,7 +15,7 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.kernels.attention import PAGE
-from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.binding import NDArray, aligned, blocks
 from dcnr.kernels.packing import prefer_huge_pages
 
 Row = tuple[int, int, int]
@@ -35,6 +35,7 @@ class KVCache:
         prefer_huge_pages(memory)
         self._pool = np.frombuffer(memory, np.uint8, pages * page_bytes).reshape(pages, page_bytes)
         self._claimed_bytes = 0
+        self._per_sequence: list[NDArray] = []
         self._free = list(range(pages))
         """A heap: the lowest pages are used first, so that the rest of the pool stays untouched."""
         self.lengths = [0] * slots
@@ -49,6 +50,11 @@ class KVCache:
         part: NDArray = self._pool[:, first : self._claimed_bytes].view(dtype)
         return part.reshape(len(self._pool), *shape)
 
+    def claim_per_sequence(self, shape: tuple[int, ...], dtype: Any) -> NDArray:
+        """Gives a layer an array [slots, *shape], in which a slot is set to zeros when a sequence begins."""
+        self._per_sequence.append(aligned((len(self.lengths), *shape), dtype))
+        return self._per_sequence[-1]
+
     def free(self, slot: int) -> None:
         self._check(slot, 0)
         self._resize(slot, 0)
@@ -62,6 +68,8 @@ class KVCache:
         self._resize(target, length)
         for number in range(blocks(length, PAGE)):
             self._pool[self.tables[target, number]] = self._pool[self.tables[source, number]]
+        for state in self._per_sequence:
+            state[target] = state[source]
 
     def place(self, rows: Sequence[Row]) -> None:
         """Gives a step's rows their pages. A slot's rows must be consecutive, and leave no gap after its cached positions; later cached
@@ -78,10 +86,14 @@ class KVCache:
         # Slots that shrink go first, because the others may need their pages.
         for slot in sorted(lengths, key=lambda slot: lengths[slot] > self.lengths[slot]):
             self._resize(slot, lengths[slot])
+        for state in self._per_sequence:
+            state[[slot for slot, position, _ in rows if position == 0]] = 0
 
     def _check(self, slot: int, length: int) -> None:
         if not (0 <= slot < len(self.lengths) and 0 <= length <= self.lengths[slot]):
             raise ComputeError(f"the KV cache has no slot {slot} with {length} positions")
+        if self._per_sequence and 0 < length < self.lengths[slot]:
+            raise ComputeError(f"slot {slot} has state per sequence, which cannot be truncated to {length} positions")
 
     def _resize(self, slot: int, length: int) -> None:
         held, needed = blocks(self.lengths[slot], PAGE), blocks(length, PAGE)

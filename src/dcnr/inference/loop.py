@@ -22,9 +22,10 @@ from dcnr.errors import DCNRError, Unavailable
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
-from dcnr.inference.model_runner import KV_SLOTS, Batch, ModelRunner
+from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.pipes import Pipes
 from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
+from dcnr.model.kv_cache_support import KV_SLOTS
 from dcnr.protocol.inference import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.trust.responses import ResponseReceipt
@@ -90,7 +91,13 @@ class EngineLoop:
             mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, frame_tokens),
         )
         self._engines = [
-            Engine(slots=range(first, first + slots), kv_tokens=kv_tokens, context=context, limits=limits)
+            Engine(
+                slots=range(first, first + slots),
+                kv_tokens=kv_tokens,
+                context=context,
+                limits=limits,
+                prefix_caching=runner.prefix_caching,
+            )
             for first in range(0, runner.stages * slots, slots)
         ]
         self._in_flight: dict[int, tuple[Batch, float]] = {}
@@ -260,7 +267,7 @@ class EngineLoop:
 
     def _record_speed(self, batch: Batch, started_at: float) -> None:
         steps_per_s = 1 / (time.perf_counter() - started_at)
-        if len(batch.rows) > sum(query.known < 0 for query in batch.questions):
+        if len(batch.rows) > sum(query.known < 0 for query in batch.queries):
             self._prefill_per_s = len(batch.rows) * steps_per_s
         else:  # A pure decode step.
             self._decode_per_s += (_SMOOTHING if self._decode_per_s else 1) * (steps_per_s - self._decode_per_s)

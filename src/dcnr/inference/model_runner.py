@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import logging
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -11,38 +12,36 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.compute import environment
-from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, Value, served_vnodes
 from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
-from dcnr.inference.serving_class import serving_class
+from dcnr.inference.serving_class import backend_for, serving_class
 from dcnr.inference.stored_weights import StoredWeights
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.packing import CacheFile, matrix_class
-from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.kv_cache_support import KV_SLOTS, serving_bytes, state_of
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.runtime.ports import PACKED
 
-KV_SLOTS = 2 * LIMITS.max_num_seqs
-"""Slots of the KV cache. Half of them keep finished sequences, for prefix caching."""
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batch:
-    """One step's input to every pipeline stage: a :class:`~dcnr.inference.scheduler.SchedulerOutput` whose field names are JSON keys."""
+    """One step's input to every pipeline stage: a :class:`~dcnr.inference.scheduler.SchedulerOutput` in a form that is sent as JSON."""
 
     frees: Sequence[int]
     copies: Sequence[tuple[int, int, int]]
     rows: Sequence[Row]
     wanted: Sequence[int]
-    """Indexes of the rows whose logits are needed, one for each query in ``questions``."""
-    questions: Sequence[TokenQuery]
+    """Indexes of the rows whose logits are needed, one for each query in ``queries``."""
+    queries: Sequence[TokenQuery]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +62,8 @@ class ModelRunner:
     """The activations, as (VNode, output slot), that later pipeline stages read, and that this one therefore sends on if it has them."""
     row_bytes: int = 0
     """Bytes per token of the activations that this stage computes for later ones."""
+    prefix_caching: bool = True
+    """False if a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
 
     def forward(self, batch: Batch, entering: Sequence[NDArray] = ()) -> tuple[NDArray, ...]:
         """Evicts and copies slots of the KV cache, then runs :meth:`Decoder.step`."""
@@ -74,7 +75,7 @@ class ModelRunner:
 
     def sample(self, batch: Batch, outputs: Sequence[NDArray]) -> list[Sampled]:
         """Samples tokens and computes logprobs from the last stage's ``outputs``."""
-        return process_logits(outputs[0], batch.questions, self.vocabulary, self.decoder.backend)
+        return process_logits(outputs[0], batch.queries, self.vocabulary, self.decoder.backend)
 
 
 def load(
@@ -85,6 +86,9 @@ def load(
 ) -> ModelRunner:
     """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of packed weights."""
     network, precision = rewritten(written, SERVING), settings["precision"]
+    given, backend = backend, backend_for(network, backend)
+    if backend != given:
+        logger.warning("the native kernels are not used for this model: %s", backend.fallback)
     stages, stage = settings["parts"], settings["part"]
     infos = served_vnodes(network, stages[stage] if stages else None)
     vnodes, numeric_class = [info.node.id for info in infos], ""
@@ -111,7 +115,7 @@ def load(
     own = [network.vnodes[vnode].outputs[slot].shape for vnode, slot in passed_on if vnode in stages[stage]]
     return ModelRunner(
         decoder=decoder,
-        serving_class=serving_class(precision, backend, numeric_class),
+        serving_class=serving_class(network, precision, backend, numeric_class),
         kv_tokens=kv_tokens,
         vocabulary=min(settings["vocabulary"] or logits, logits, embedded),
         prompt_vocabulary=embedded,
@@ -119,6 +123,7 @@ def load(
         stage=stage,
         passed_on=passed_on,
         row_bytes=sum(4 * math.prod(shape[1:]) for shape in own),
+        prefix_caching=all(spec.per == "token" for info in served_vnodes(network, None) for spec in state_of(info)),
     )
 
 

@@ -52,7 +52,7 @@ class Rope(NamedTuple):
         return 1 - (index - begin) / Decimal(end - begin or "0.001")
 
 
-def turns(frequencies: NDArray, positions: NDArray) -> NDArray:
+def cos_sin(frequencies: NDArray, positions: NDArray) -> NDArray:
     """Returns the cosines and sines of the positions' angles as float32 [positions, 2, frequencies]."""
     whole = positions[:, None] * frequencies
     angle = (whole - np.rint(whole)) * math.tau
@@ -64,15 +64,15 @@ def turns(frequencies: NDArray, positions: NDArray) -> NDArray:
 
 
 class RopeTable:
-    """The results of :func:`turns` for all positions so far. It grows with the sequences."""
+    """The results of :func:`cos_sin` for all positions so far. It grows with the sequences."""
 
     def __init__(self, rope: Rope) -> None:
         self._frequencies = rope.frequencies()
-        self._table = turns(self._frequencies, np.arange(0))
+        self._table = cos_sin(self._frequencies, np.arange(0))
 
     def __getitem__(self, positions: NDArray) -> NDArray:
         if (last := int(positions.max())) >= len(self._table):
-            more = turns(self._frequencies, np.arange(len(self._table), last + 1 + max(256, last // 8)))
+            more = cos_sin(self._frequencies, np.arange(len(self._table), last + 1 + max(256, last // 8)))
             self._table = np.concatenate([self._table, more])
         rows: NDArray = self._table[positions]
         return rows

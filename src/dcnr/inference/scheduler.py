@@ -99,13 +99,14 @@ class Scheduler:
         max_num_seqs: int,
         token_budget: int,
         mixed_token_budget: int,
+        prefix_caching: bool = True,
     ) -> None:
         """``token_budget``: prefill tokens per step; ``mixed_token_budget``: the same for a step in which other sequences decode."""
         assert max_num_seqs <= len(slots)
         self._slots = {number: _Slot(number=number) for number in slots}
         self._num_blocks, self._block_size, self._max_num_seqs = num_blocks, block_size, max_num_seqs
         self._token_budget, self._mixed_token_budget = token_budget, mixed_token_budget
-        self._step = 0
+        self._step, self._prefix_caching = 0, prefix_caching
         self.waiting: deque[Sequence] = deque()
         self.running: dict[Sequence, _Slot] = {}
         """The admitted sequences, the oldest first."""
@@ -303,10 +304,9 @@ class Scheduler:
             slot.num_computed_tokens = prefix
             output.copies.append((source.number, slot.number, prefix))
 
-    @staticmethod
-    def _cached_prefix(slot: _Slot, seq: Sequence) -> int:
+    def _cached_prefix(self, slot: _Slot, seq: Sequence) -> int:
         """Length of the sequence's prefix that the slot has cached. The prompt's last token is always computed."""
-        if seq.logits_from is not None or seq.cache_salt != slot.cache_salt:
+        if not self._prefix_caching or seq.logits_from is not None or seq.cache_salt != slot.cache_salt:
             return 0
         low, high = 0, min(slot.num_computed_tokens, seq.num_needed_tokens - 1)
         while low < high:

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import hashlib
 import math
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
 from dcnr.errors import DCNRError
 from dcnr.inference.compiler import Backend
-from dcnr.inference.decoder import Decoder
+from dcnr.inference.decoder import Decoder, served_vnodes
+from dcnr.inference.layers import kernel_family
 from dcnr.inference.sampler import TokenQuery, process_logits
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.declarations import BASE_KERNELS
+from dcnr.model.kv_cache_support import kernel_families
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.protocol.inference import Sampling
 
-_CONTEXT, _VOCABULARY = 81, 300
+_EXACT: Final = "float32"
+"""The weight format in which further kernel families are tested, so that a new format needs no new digest for each of them."""
+_CONTEXT, _VOCABULARY, _DIM = 81, 300, 70
 _CHUNKS: Final = (1, 2, 3, 4, 71)
 _SAMPLINGS: Final = (
     Sampling(seed=1),
@@ -30,33 +35,60 @@ _SAMPLINGS: Final = (
 
 
 def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
-    """Returns the kernels for ``target`` if they compute the known answer on this machine, or else the fallback with the reason."""
+    """Returns the kernels for ``target`` if the base family computes its known answer on this machine, or else the fallback with the reason."""
     try:
-        found = find_target(target)
-        digest = known_answer(precision, Backend(target=found))
+        return _tested(Backend(target=find_target(target), threads=threads), BASE_KERNELS, precision)
     except (DCNRError, RuntimeError) as error:
         return Backend(target=None, threads=threads, fallback=str(error))
     except (AttributeError, TypeError) as error:
         return Backend(
             target=None, threads=threads, fallback=f"this version of llvmlite does not fit ({error}): {INSTALL}"
         )
-    if digest != WEIGHT_FORMATS[precision].known_answer:
-        reason = f"their known-answer test gave {digest} on this CPU ({found.cpu}), expected {WEIGHT_FORMATS[precision].known_answer}"
-        return Backend(target=None, threads=threads, fallback=reason)
-    return Backend(target=found, threads=threads)
 
 
-def serving_class(precision: str, backend: Backend, numeric_class: str = "") -> str:
-    """The serving class of a process. ``numeric_class``: that of its torch, if a VNode runs there, whose bits depend on the CPU."""
-    if not numeric_class:
-        return WEIGHT_FORMATS[precision].known_answer
-    facts = f"{WEIGHT_FORMATS[precision].known_answer} {backend.target is None} {numeric_class}"
-    return hashlib.sha256(facts.encode()).hexdigest()[:12]
+def backend_for(network: Network, backend: Backend) -> Backend:
+    """Returns ``backend`` if the further kernel families of a model compute their known answers too, or else the fallback."""
+    for name in _further_families(network):
+        backend = _tested(backend, name, _EXACT)
+    return backend
 
 
-def known_answer(precision: str, backend: Backend) -> str:
-    """Runs every kernel and the sampler on a small fixed model, and returns the digest of its logits, tokens and logprobs."""
-    return digest_of(analyse(_test_model().definition()), precision, backend, _CHUNKS)
+def serving_class(network: Network, precision: str, backend: Backend, numeric_class: str = "") -> str:
+    """The serving class of a process that computes a model or a stage of it: it names only the kernel families that the model uses.
+
+    ``numeric_class``: that of the process's torch, if a VNode runs there, whose bits depend on the CPU.
+    """
+    facts = [_expected(name, precision) for name in (BASE_KERNELS, *_further_families(network))]
+    if numeric_class:
+        facts += str(backend.target is None), numeric_class
+    return facts[0] if len(facts) == 1 else hashlib.sha256(" ".join(facts).encode()).hexdigest()[:12]
+
+
+def _further_families(network: Network) -> list[str]:
+    """The names of the kernel families that a model in its serving form uses besides the base family."""
+    return sorted({name for info in served_vnodes(network, None) for name in kernel_families(info)} - {BASE_KERNELS})
+
+
+def _expected(family: str, precision: str) -> str:
+    return WEIGHT_FORMATS[precision].known_answer if family == BASE_KERNELS else kernel_family(family).known_answer
+
+
+def _tested(backend: Backend, family: str, precision: str) -> Backend:
+    if backend.target is None:
+        return backend
+    digest, expected = known_answer(precision, Backend(target=backend.target), family), _expected(family, precision)
+    if digest == expected:
+        return backend
+    reason = f"their known-answer test gave {digest} on this CPU ({backend.target.cpu}), expected {expected}"
+    return Backend(target=None, threads=backend.threads, fallback=reason)
+
+
+def known_answer(precision: str, backend: Backend, family: str = BASE_KERNELS) -> str:
+    """Runs a kernel family and the sampler on a small fixed model, and returns the digest of its logits, tokens and logprobs."""
+    graph = Graph("known answer")
+    x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
+    graph.output("logits", graph.linear(kernel_family(family).test_layers(graph, x), out_dim=_VOCABULARY))
+    return digest_of(analyse(graph.definition()), precision, backend, _CHUNKS)
 
 
 def digest_of(network: Network, precision: str, backend: Backend, chunks: tuple[int, ...]) -> str:
@@ -81,29 +113,3 @@ def _fixed(shape: tuple[int, ...], seed: int) -> NDArray:
     numbers = np.arange(math.prod(shape), dtype=np.int64) + 1009 * seed
     uniform = (numbers * numbers * 40503 + numbers * 2654435761) % 16777213 / 2**24 - 0.5
     return (uniform * 4 / math.sqrt(shape[-1]) if len(shape) > 1 else uniform + 1).astype(np.float32).reshape(shape)
-
-
-def _test_model() -> Graph:
-    """A model with every kernel, and with sizes that leave partial groups, panels, tiles and pages."""
-    graph = Graph("known answer")
-    x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=70)
-    layers: tuple[dict[str, Any], ...] = (
-        {"num_heads": 7, "num_kv_heads": 1, "head_dim": 10, "qk_norm": "rms", "rope_scaling": 2.0},
-        {
-            "num_heads": 2,
-            "num_kv_heads": 1,
-            "head_dim": 64,
-            "window": 9,
-            "rope_scaling": 4.0,
-            "rope_type": "yarn",
-            "rope_original_len": 32,
-        },
-        {"num_heads": 2, "position_encoding": "none", "qkv_bias": True},
-    )
-    for settings in layers:
-        x = x + graph.attention(graph.rmsnorm(x), dim=70, **settings)
-    hidden = graph.swiglu(graph.linear(graph.layernorm(x), out_dim=140))
-    activations = [getattr(graph, name)(hidden) for name in ("relu", "silu", "tanh", "sigmoid", "gelu", "softmax")]
-    x = graph.add(x, graph.multiply(*activations[:2]), *activations[2:], graph.gelu(hidden, approximate="tanh"))
-    graph.output("logits", graph.linear(graph.scale(x, factor=0.1), out_dim=_VOCABULARY))
-    return graph

@@ -19,6 +19,8 @@ from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.kernels.binding import NDArray
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
+_QUERIES = "questions"
+"""The JSON key of a batch's sampler queries."""
 _LENGTH_BYTES = 8
 _MASK_BYTES_MOST = 1 << 20
 
@@ -30,7 +32,8 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> by
         "work": asdict(batch),
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
-    for query in head["work"]["questions"]:
+    head["work"][_QUERIES] = head["work"].pop("queries")
+    for query in head["work"][_QUERIES]:
         # A mask has a bit for each token, but most bits are equal.
         query["mask"] = query["mask"] and base64.b64encode(zlib.compress(query["mask"], 1)).decode()
         for name in ("suppressed", "logit_bias", "mask"):
@@ -46,7 +49,7 @@ def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
     at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
     head = json.loads(data[_LENGTH_BYTES:at])
     batch = head["work"]
-    batch["questions"] = list(map(_query, batch["questions"]))
+    batch["queries"] = list(map(_query, batch.pop(_QUERIES)))
     values = {}
     for vnode, slot, *shape in head["values"]:
         value = values[VNodeId(vnode), slot] = np.frombuffer(data, np.float32, math.prod(shape), at).reshape(shape)

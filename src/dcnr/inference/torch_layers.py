@@ -69,27 +69,29 @@ def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[i
 
 def paged_attention(
     compiler: Compiler,
+    state: Sequence[NDArray],
     qkv: NDArray,
     y: NDArray,
     gain: NDArray | None,
     eps: float,
-    turns: NDArray | None,
+    cos_sin: NDArray | None,
     scale: float,
     window: int,
 ) -> None:
     """Attends to the KV cache, which has fp16 in place of the kernels' int16. The arguments are those of the native layer."""
     _, heads, size = y.shape
-    kv_heads, places, tables = (qkv.shape[1] - heads) // 2, compiler.places, compiler.kv_cache.tables
-    cache = compiler.kv_cache.claim((PAGE, 2 * kv_heads, size), f"float{8 * compiler.format.activation_bytes}")
+    kv_heads, locations, tables = (qkv.shape[1] - heads) // 2, compiler.locations, compiler.kv_cache.tables
+    pages = state[0].reshape(len(state[0]), -1).view(f"float{8 * state[0].itemsize}")
+    cache = pages[:, : PAGE * 2 * kv_heads * size].reshape(-1, PAGE, 2 * kv_heads, size)
 
     @torch.inference_mode()
     def run(count: int) -> None:
-        for row, (slot, position) in enumerate(places[:count].tolist()):
+        for row, (slot, position) in enumerate(locations[:count].tolist()):
             qk, values = torch.tensor(qkv[row]).tensor_split([heads + kv_heads])
             if gain is not None:
                 qk = functional.rms_norm(qk, (size,), None, eps) * torch.tensor(gain)
-            if turns is not None:
-                (a, b), (cos, sin) = qk.chunk(2, dim=1), torch.tensor(turns[row])
+            if cos_sin is not None:
+                (a, b), (cos, sin) = qk.chunk(2, dim=1), torch.tensor(cos_sin[row])
                 qk = torch.cat([a * cos - b * sin, b * cos + a * sin], dim=1)
             cache[tables[slot, position // PAGE], position % PAGE] = torch.cat([qk[heads:], values]).numpy()
             seen = np.arange(max(0, position + 1 - window), position + 1)

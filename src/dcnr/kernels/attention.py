@@ -5,7 +5,7 @@ features (:mod:`dcnr.kernels.dots`). The head size is padded with zeros to whole
 and value, and its sums cannot overflow: queries and keys are scaled to a Euclidean length of 32,000, values to at most 32,000, and the
 attention weights of a page to a sum of 32,000.
 
-``places`` has each row's sequence and position, and ``tables`` each sequence's pages. :class:`~dcnr.inference.kv_cache.KVCache` guarantees
+``locations`` has each row's sequence and position, and ``tables`` each sequence's pages. :class:`~dcnr.inference.kv_cache.KVCache` guarantees
 that these indexes are in range.
 """
 
@@ -51,7 +51,7 @@ _TYPICAL_CONTEXT: Final = 2048
 _HALVES: Final = range(0, PAGE, PANEL)
 
 _CACHE: Final = {
-    "places": "i64[rows, 2]",
+    "locations": "i64[rows, 2]",
     "tables": "i64[sequences, table]",
     "cache": f"out i16|f32[pages, kv_heads, 2, padded, {PAGE}]",
     "cache_scales": f"out f32[pages, kv_heads, 2, {PAGE}]",
@@ -91,15 +91,15 @@ class _Quantized:
     **_CACHE,
 )
 def write_cache(
-    first: Value, end: Value, q: Array, k: Array, v: Array, places: Array, tables: Array, cache: Array, cache_scales: Array,
+    first: Value, end: Value, q: Array, k: Array, v: Array, locations: Array, tables: Array, cache: Array, cache_scales: Array,
     queries: Array, query_scales: Array,
 ) -> None:  # fmt: skip
     """Stores each row's keys and values in its page, and prepares its queries for :func:`attend`."""
     assert queries.kind == cache.kind
     pair, padded = pair_of(cache.kind), queries.size(2)
     for row in loop(first, end):
-        position = places[row].load(1)
-        page, offset = tables[places[row].load(0)].load(position // PAGE), position % PAGE
+        position = locations[row].load(1)
+        page, offset = tables[locations[row].load(0)].load(position // PAGE), position % PAGE
         for head in loop(0, q.size(1)):
             query = _Quantized(q[row, head], cache.kind, by_length=True)
             query_scales[row].store(head, query.scale)
@@ -132,7 +132,7 @@ def write_cache(
     y="out f32[rows, heads, size]",
 )
 def attend(
-    first: Value, end: Value, places: Array, tables: Array, cache: Array, cache_scales: Array, queries: Array, query_scales: Array,
+    first: Value, end: Value, locations: Array, tables: Array, cache: Array, cache_scales: Array, queries: Array, query_scales: Array,
     scale: Value, window: Value, y: Array,
 ) -> None:  # fmt: skip
     """Causal attention to the newest ``window`` positions. A unit is the query heads of one row that share a KV head."""
@@ -141,7 +141,7 @@ def attend(
     softmax, products = _OnlineSoftmax(cache.kind), scratch(F32, _QUERIES, PAGE)
     for unit in loop(first, end):
         kv_head, row = unit // rows, unit % rows
-        table, position = tables[places[row].load(0)], places[row].load(1)
+        table, position = tables[locations[row].load(0)], locations[row].load(1)
         oldest, last_page = at_least(position + 1 - window, 0), position // PAGE
         for head in loop(kv_head * group, (kv_head + 1) * group, _QUERIES):
             count = at_most((kv_head + 1) * group - head, _QUERIES)

@@ -110,12 +110,12 @@ def _softmax(x: Array, factor: Value, y: Array) -> None:
         y.write(at, y.read(at) * normalizer)
 
 
-@kernel(units="rows", cost=_per_element(40), x="out f32[rows, heads, 2, width]", turns="f32[rows, 2, width]")
-def rotate(first: Value, end: Value, x: Array, turns: Array) -> None:
-    """Applies RoPE in place: the two halves of each head are rotated by the cosines and sines in ``turns``."""
+@kernel(units="rows", cost=_per_element(40), x="out f32[rows, heads, 2, width]", cos_sin="f32[rows, 2, width]")
+def rotate(first: Value, end: Value, x: Array, cos_sin: Array) -> None:
+    """Applies RoPE in place: the two halves of each head are rotated by the cosines and sines in ``cos_sin``."""
     for row in loop(first, end):
         for head in loop(0, x.size(1)):
             for at in x.chunks():
-                a, b, cos, sin = (part[half].read(at) for part in (x[row, head], turns[row]) for half in (0, 1))
+                a, b, cos, sin = (part[half].read(at) for part in (x[row, head], cos_sin[row]) for half in (0, 1))
                 x[row, head, 0].write(at, a * cos - b * sin)
                 x[row, head, 1].write(at, b * cos + a * sin)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -25,10 +24,6 @@ class StateSpec:
     shape: tuple[int, ...]
     quantized: bool = False
     """Whether the array has the activation dtype of the weight format. Otherwise it is float32."""
-
-    @property
-    def elements(self) -> int:
-        return math.prod(self.shape)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 
+from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
 from dcnr.model.declarations import StateSpec
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import WEIGHT_FORMATS
+
+KV_SLOTS = 2 * LIMITS.max_num_seqs
+"""Slots of the KV cache. Half of them keep finished sequences, for prefix caching."""
 
 
 def why_no_kv_cache(network: Network) -> str:
@@ -54,13 +59,13 @@ def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
 
 
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
-    """Returns the bytes of the weights of ``vnodes`` (``None`` = all) for inference, and the bytes of their KV cache per token.
+    """Returns the bytes of the weights and per-sequence state of served ``vnodes`` (``None`` = all), and of their KV cache per token.
 
     ``network``: the model as rewritten for serving. ``precision``: the name of a weight format.
     """
     format = WEIGHT_FORMATS[precision]
     sizes: dict[tuple[VNodeId, tuple[str, ...], bool], int] = {}
-    position = 0
+    state_bytes = {"token": 0, "sequence": 0}
     for vnode in network.upstream([network.results[0].node_id]) if vnodes is None else vnodes:
         info = network.vnodes[vnode]
         kind = CATALOGUE[info.node.type]
@@ -73,5 +78,6 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
                 rows, width = sum(spec.shape[0] for _, spec in parts), parts[0][1].shape[1]
                 sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width)
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
-        position += sum(spec.elements * (format.activation_bytes if spec.quantized else 4) for spec in state_of(info))
-    return sum(sizes.values()), position
+        for state in state_of(info):
+            state_bytes[state.per] += math.prod(state.shape) * (format.activation_bytes if state.quantized else 4)
+    return sum(sizes.values()) + KV_SLOTS * state_bytes["sequence"], state_bytes["token"]

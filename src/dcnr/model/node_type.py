@@ -244,7 +244,7 @@ class NodeType:
 
     These count only for built-in types (:mod:`dcnr.model.declarations`):
 
-    - ``kernel_families``: the families of native kernels that serve a node; none = it runs in torch.
+    - ``kernel_families``: the families of native kernels that serve a node, first the one with its layer; none = it runs in torch.
     - ``matrices``: the matrices that are served in the weight format, each as the parameters whose rows it has. All others are float32.
     - ``state``: what the native kernels keep between decoding steps. ``lora_targets``: the matrices that LoRA can adapt.
     """

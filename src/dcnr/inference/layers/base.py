@@ -1,47 +1,27 @@
-"""The inference implementations of the node types. Each appends operations on buffers [tokens, ..] to a :class:`Compiler`.
+"""The base kernel family: the layers of the node types of transformers such as Llama and GPT-2.
 
-A node type without one runs in torch (:mod:`dcnr.inference.torch_layers`), which is imported only then.
+Its known answers (:mod:`dcnr.model.weight_formats`) are the serving classes of such models. No change here may change a bit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 import numpy as np
 
-from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler
+from dcnr.inference.compiler import MAX_TOKENS, Compiler, KernelFamily, Layer
 from dcnr.inference.rope import Rope
 from dcnr.kernels import attention, linear, rowwise
-from dcnr.kernels.attention import PAGE
-from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.binding import NDArray
 from dcnr.kernels.matrix import Matrix
-from dcnr.model.kv_cache_support import kernel_families, matrices_of
+from dcnr.model.builder import Graph, Symbol
+from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, integers, number, text
 from dcnr.model.weight_formats import GROUP, PANEL
 
-Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], None]
-"""Appends the operations that compute a VNode's output from its inputs."""
-VIEWS: Final = ("broadcast", "dropout", "reshape")
-"""Node types whose outputs are their input, perhaps in another shape."""
 _QK_EPS: Final = 1e-6
-
-
-def runs_in_torch(info: VNodeInfo, backend: Backend) -> bool:
-    """Whether a VNode is computed by the torch code of its type, which training uses."""
-    needs_kernels = not matrices_of(info) and info.node.type not in (*VIEWS, *_COPIES)
-    return not kernel_families(info) or (backend.target is None and needs_kernels)
-
-
-def add_layer(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]) -> None:
-    """Appends the operations of a VNode that is no view."""
-    if runs_in_torch(info, compiler.backend):
-        from dcnr.inference import torch_layers
-
-        compiler.operations.append(torch_layers.by_training_kernel(compiler, info, inputs, outputs))
-    else:
-        _LAYERS[info.node.type](compiler, info, inputs, outputs[0])
 
 
 def _flat(x: NDArray) -> NDArray:
@@ -54,12 +34,12 @@ def _flat(x: NDArray) -> NDArray:
 
 def _embedder(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> None:
     table, learned = compiler.matrix(info, "weight"), compiler.weights.read(info, "position.weight")
-    (tokens,), places = inputs, compiler.places
+    (tokens,), locations = inputs, compiler.locations
 
     def look_up(count: int) -> None:
         y[:count] = table.rows(tokens[:count].ravel()).reshape(y[:count].shape)
         if learned is not None:
-            y[:count] += learned[places[:count, 1]]
+            y[:count] += learned[locations[:count, 1]]
 
     compiler.operations.append(look_up)
 
@@ -97,7 +77,7 @@ def _attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y
     _matmul(compiler, inputs[0], compiler.matrix(info, *projection), bias, qkv.reshape(MAX_TOKENS, -1))
     gain = weights.read(info, "q_norm.weight", "k_norm.weight")
     gain = None if gain is None else np.repeat(gain.reshape(2, size), (heads, kv_heads), axis=0)
-    turns = compiler.rope(_rope(settings)) if text(settings, "position_encoding") == "rope" else None
+    cos_sin = compiler.rope(_rope(settings)) if text(settings, "position_encoding") == "rope" else None
     projected = bool(weights.keys(info, *output))
     mixed = compiler.temporary("mixed", MAX_TOKENS, heads * size) if projected else y
     attend = _paged_attention
@@ -105,34 +85,45 @@ def _attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y
         from dcnr.inference import torch_layers
 
         attend = torch_layers.paged_attention
-    attend(compiler, qkv, mixed.reshape(MAX_TOKENS, heads, size), gain, _QK_EPS, turns, scale, window)
+    attend(
+        compiler,
+        compiler.state(info),
+        qkv,
+        mixed.reshape(MAX_TOKENS, heads, size),
+        gain,
+        _QK_EPS,
+        cos_sin,
+        scale,
+        window,
+    )
     if projected:
         _matmul(compiler, mixed, compiler.matrix(info, *output), weights.read(info, "o.bias"), y)
 
 
 def _paged_attention(
     compiler: Compiler,
+    state: Sequence[NDArray],
     qkv: NDArray,
     y: NDArray,
     gain: NDArray | None,
     eps: float,
-    turns: NDArray | None,
+    cos_sin: NDArray | None,
     scale: float,
     window: int,
 ) -> None:
-    """Attends from ``qkv`` [tokens, heads + 2 * KV heads, size] to the KV cache. ``gain``, ``eps``: of the norm of queries and keys."""
+    """Attends from ``qkv`` [tokens, heads + 2 * KV heads, size] to the KV cache ``state``. ``gain``, ``eps``: of the QK norm."""
     _, heads, size = y.shape
-    kv_heads, padded, dtype = (qkv.shape[1] - heads) // 2, PANEL * blocks(size, PANEL), compiler.format.activation_dtype
+    (_, kv_heads, _, padded, _), dtype = state[0].shape, state[0].dtype
     qk = qkv[:, : heads + kv_heads]
     if gain is not None:
         compiler.call(rowwise.norm, x=qk, gain=gain, bias=np.zeros_like(gain), eps=eps, centered=False, y=qk)
-    if turns is not None:
-        compiler.call(rowwise.rotate, x=qk.reshape(MAX_TOKENS, -1, 2, size // 2), turns=turns)
+    if cos_sin is not None:
+        compiler.call(rowwise.rotate, x=qk.reshape(MAX_TOKENS, -1, 2, size // 2), cos_sin=cos_sin)
     cache = {
-        "places": compiler.places,
+        "locations": compiler.locations,
         "tables": compiler.kv_cache.tables,
-        "cache": compiler.kv_cache.claim((kv_heads, 2, padded, PAGE), dtype),
-        "cache_scales": compiler.kv_cache.claim((kv_heads, 2, PAGE), np.float32),
+        "cache": state[0],
+        "cache_scales": state[1],
         "queries": compiler.temporary("queries", MAX_TOKENS, heads, padded, dtype=dtype),
         "query_scales": compiler.temporary("query scales", MAX_TOKENS, heads),
     }
@@ -210,19 +201,51 @@ def _transpose(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y
     compiler.operations.append(lambda count: np.copyto(y[:count], moved[:count]))
 
 
-_COPIES: Final[Mapping[str, Layer]] = {"stack": _stack, "slice": _slice, "transpose": _transpose}
-_LAYERS: Final[Mapping[str, Layer]] = {
+# --- the family ---------------------------------------------------------------------------------------------
+
+
+def _test_layers(graph: Graph, x: Symbol) -> Symbol:
+    """Adds every kernel to the known-answer model, with sizes that leave partial groups, panels, tiles and pages."""
+    layers: tuple[dict[str, Any], ...] = (
+        {"num_heads": 7, "num_kv_heads": 1, "head_dim": 10, "qk_norm": "rms", "rope_scaling": 2.0},
+        {
+            "num_heads": 2,
+            "num_kv_heads": 1,
+            "head_dim": 64,
+            "window": 9,
+            "rope_scaling": 4.0,
+            "rope_type": "yarn",
+            "rope_original_len": 32,
+        },
+        {"num_heads": 2, "position_encoding": "none", "qkv_bias": True},
+    )
+    for settings in layers:
+        x = x + graph.attention(graph.rmsnorm(x), dim=70, **settings)
+    hidden = graph.swiglu(graph.linear(graph.layernorm(x), out_dim=140))
+    activations = [getattr(graph, name)(hidden) for name in ("relu", "silu", "tanh", "sigmoid", "gelu", "softmax")]
+    x = graph.add(x, graph.multiply(*activations[:2]), *activations[2:], graph.gelu(hidden, approximate="tanh"))
+    return graph.scale(x, factor=0.1)
+
+
+_WITHOUT_KERNELS: Final[Mapping[str, Layer]] = {
     "embedder": _embedder,
     "linear": _linear,
     "attention": _attention,
     "attention_head": _attention,
-    "layernorm": _norm,
-    "rmsnorm": _norm,
-    **dict.fromkeys(("relu", "gelu", "silu", "tanh", "sigmoid"), _activation),
-    "swiglu": _swiglu,
-    "softmax": _softmax,
-    "scale": _scale,
-    "add": _join,
-    "multiply": _join,
-    **_COPIES,
+    "stack": _stack,
+    "slice": _slice,
+    "transpose": _transpose,
 }
+FAMILY: Final = KernelFamily(
+    layers={
+        **_WITHOUT_KERNELS,
+        **dict.fromkeys(("layernorm", "rmsnorm"), _norm),
+        **dict.fromkeys(("relu", "gelu", "silu", "tanh", "sigmoid"), _activation),
+        **dict.fromkeys(("add", "multiply"), _join),
+        "swiglu": _swiglu,
+        "softmax": _softmax,
+        "scale": _scale,
+    },
+    without_kernels=tuple(_WITHOUT_KERNELS),
+    test_layers=_test_layers,
+)
