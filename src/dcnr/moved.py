@@ -22,6 +22,9 @@ MOVED = {
     "dcnr.wiring": "dcnr.roles.client",
 }
 """Former name of a module or package, to its current name. Submodules follow their package."""
+LAYOUT = 1
+"""Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py``, when they move or change their
+interfaces: a worker that an older server has forked then starts a new interpreter."""
 _DISSOLVED = "dcnr.adapters"
 """A former package without a successor. It is imported as an empty one, because former names lie below it."""
 

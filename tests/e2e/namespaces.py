@@ -21,7 +21,8 @@ from typing import IO, Any
 
 import pytest
 
-from dcnr.runtime.forks import FORK_SERVERS, ChildProcess
+from dcnr.runtime.children import ChildProcess
+from dcnr.runtime.forks import FORK_SERVERS
 from tests.e2e.inside import enter
 
 PREFIX = "dcnr"

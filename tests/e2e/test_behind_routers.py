@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from dcnr.runtime.forks import ORCHESTRATOR, PNODE, ChildProcess
+from dcnr.runtime.children import ChildProcess
+from dcnr.runtime.forks import ORCHESTRATOR, PNODE
 from tests.e2e.namespaces import Host, Internet, require_namespaces
 from tests.sources import ROOT
 from tests.waiting import until
@@ -71,8 +72,8 @@ def lines(process: ChildProcess) -> Iterator[Any]:
 
 def go_on(process: ChildProcess) -> None:
     """Send it a line."""
-    assert process.stdin is not None
     process.stdin.write(b"\n")
+    process.stdin.flush()
 
 
 def reachability(home: Path) -> str:

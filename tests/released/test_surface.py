@@ -138,15 +138,17 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
     assert "__main__" in spec.loader.get_code(module).co_consts
 
 
-@pytest.mark.parametrize("module", ["dcnr.roles.contributing", "dcnr.roles.serving"])
-def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(module, tmp_path) -> None:
+@pytest.mark.parametrize(
+    ("release", "role"), [("20ec03c", "contributing"), ("20ec03c", "serving"), ("ad64d92", "contributing")]
+)
+def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role, tmp_path) -> None:
     """The server has the released modules in memory, and finds the child's new file."""
-    unpack(SOURCES["20ec03c"], tmp_path)
+    unpack(SOURCES[release], tmp_path)
     server = f"""
 import importlib, sys, dcnr.config, dcnr.roles
 dcnr.__path__[:], dcnr.roles.__path__[:] = [{str(SRC / "dcnr")!r}], [{str(SRC / "dcnr" / "roles")!r}]
 sys.orig_argv = [sys.executable, "-c", "print('new interpreter')"]
-importlib.import_module({module!r})
+importlib.import_module("dcnr.roles.{role}")
 """
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "src")}
     assert subprocess.check_output([sys.executable, "-c", server], env=environment, text=True) == "new interpreter\n"

@@ -13,7 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dcnr.runtime.forks import NUMBER, ORCHESTRATOR, PNODE, ChildProcess, ForkServers, _key, can_fork
+from dcnr.runtime.children import ChildProcess
+from dcnr.runtime.forks import NUMBER, ORCHESTRATOR, PNODE, ForkServers, _key, can_fork
 from dcnr.runtime.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.skipif(not can_fork(), reason="this system has no descriptors of processes")

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import os
 import re
 import signal
 from contextlib import aclosing
@@ -25,7 +24,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.children import start_async
 from dcnr.runtime.keys import verify
 from dcnr.session.dataset import tokenizer_key
 from dcnr.system.home import HomeFolder
@@ -106,7 +105,7 @@ def home(tmp_path):
 @pytest.fixture
 def start(tmp_path):
     with open(tmp_path / "log", "w") as log:
-        yield partial(FORK_SERVERS.popen, PROGRAM, ["1"], dict(os.environ), log, None)
+        yield partial(start_async, PROGRAM, [1], stderr=log)
 
 
 def model_of(store, parts=()):
@@ -239,7 +238,7 @@ async def test_a_process_that_hangs_is_ended_although_nobody_asks_it(home, start
     one.process.send_signal(signal.SIGSTOP)
     await asyncio.wait_for(serving, 60)
     assert (served.states[-1].state, served.states[-1].reason) == ("failed", f"{HUNG}: it used no CPU time for 2 s")
-    assert one.process.poll() == -signal.SIGKILL
+    assert one.process.returncode == -signal.SIGKILL
 
 
 async def test_weights_are_read_with_the_newest_token(home, start):

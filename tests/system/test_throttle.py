@@ -26,7 +26,7 @@ async def throttled():
             return task
 
     throttle, events = Throttle(), asyncio.Queue()
-    child = await asyncio.to_thread(throttle.tracked(lambda: subprocess.Popen(SPIN)))
+    child = throttle.track(await asyncio.to_thread(subprocess.Popen, SPIN))
     process, worker = psutil.Process(child.pid), ThreadWorker(Echo(), gate=throttle.gate)
     worker.start(asyncio.get_running_loop(), events.put_nowait)
     running = asyncio.create_task(throttle.run())
@@ -53,7 +53,7 @@ import asyncio, sys, types
 from dcnr.system.throttle import Throttle
 async def main():
     throttle = Throttle()
-    throttle.tracked(lambda: types.SimpleNamespace(pid=int(sys.argv[1])))()
+    throttle.track(types.SimpleNamespace(pid=int(sys.argv[1])))
     throttle.limit(1e-6)
     await throttle.run()
 asyncio.run(main())

@@ -23,11 +23,11 @@ from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import Batch, ModelRunner
-from dcnr.inference.pipes import Pipes
 from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
 from dcnr.model.kv_cache_support import KV_SLOTS
 from dcnr.protocol.inference import LENGTH, Answered, Ask
 from dcnr.runtime import frames
+from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
 
 _MIN_PREFILL_TOKENS = 8

@@ -11,9 +11,8 @@ import hmac
 import json
 import logging
 import signal
-import subprocess
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -28,8 +27,7 @@ from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.protocol.inference import NOT_SERVING
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
-from dcnr.runtime import frames
-from dcnr.runtime.forks import ChildProcess
+from dcnr.runtime import children, frames
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.dataset import tokenizer_key
@@ -62,8 +60,7 @@ class _ServingProcess:
     tokens: tuple[str, ...] = ()
     read: str = ""
     """Newest access token for downloading the weights; '' = use those in ``model``."""
-    process: ChildProcess | None = None
-    stdin: asyncio.WriteTransport | None = None
+    process: children.AsyncChild | None = None
     context: int = 0
     vocabulary: int = 0
     responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
@@ -81,9 +78,9 @@ class _ServingProcess:
 
     def send(self, kind: int, number: int, data: bytes = b"") -> None:
         """Writes a frame to the process. It is dropped if the process has ended."""
-        assert self.stdin is not None
-        if not self.stdin.is_closing():
-            self.stdin.write(frames.pack(kind, number, data))
+        assert self.process is not None
+        if not self.process.stdin.is_closing():
+            self.process.stdin.write(frames.pack(kind, number, data))
 
 
 class ServingProcesses:
@@ -93,7 +90,7 @@ class ServingProcesses:
         self,
         home: Home,
         limits: Limits,
-        start: Callable[[], ChildProcess],
+        start: Callable[[], Awaitable[children.AsyncChild]],
         yield_processor: Callable[[bool], None] = lambda on: None,
         sign: Callable[[str, bytes], Signed] | None = None,
     ) -> None:
@@ -165,11 +162,8 @@ class ServingProcesses:
                 task.cancel()
             await asyncio.wait(tasks)
             if child.process is not None:
-                child.process.kill()
-                with suppress(subprocess.TimeoutExpired):  # It is stuck in the kernel.
-                    await asyncio.to_thread(child.process.wait, self._limits.worker_idle_s)
-            if child.stdin is not None:
-                child.stdin.close()
+                with suppress(TimeoutError):  # It is stuck in the kernel.
+                    await asyncio.wait_for(children.end_async(child.process), self._limits.worker_idle_s)
             ended = (task for task in (hung, working) if not task.cancelled() and task.exception() is None)
             why = next((f": {task.result()}" for task in ended), "")
             for response in child.responses.values():
@@ -197,10 +191,7 @@ class ServingProcesses:
         model = child.model
         try:
             # The process starts while the weights are downloaded.
-            child.process = await asyncio.to_thread(self._start)
-            stdout, loop = asyncio.StreamReader(), asyncio.get_running_loop()
-            await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdout), child.process.stdout)
-            child.stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, child.process.stdin)
+            process = child.process = await self._start()
             files = await self._fetch_weights(child)
             settings = {
                 "definition": model.definition.decode(),
@@ -220,8 +211,8 @@ class ServingProcesses:
             child.send(frames.STATE, 0, json.dumps(settings).encode())
             child.pending = ("load",)
             while True:
-                kind, number, size = frames.unpack(await stdout.readexactly(frames.HEAD_BYTES))
-                data = await stdout.readexactly(size)
+                kind, number, size = frames.unpack(await process.stdout.readexactly(frames.HEAD_BYTES))
+                data = await process.stdout.readexactly(size)
                 if kind == frames.STATE:
                     state = json.loads(data)
                     if reason := state.pop("failed", ""):
@@ -246,8 +237,7 @@ class ServingProcesses:
                     end = UsageError(data.decode()) if kind == frames.END and data else None
                     response.put_nowait(end if kind == frames.END else data)
         except asyncio.IncompleteReadError:
-            assert child.process is not None
-            code = await asyncio.to_thread(child.process.wait)
+            code = await process.wait()
             return f"its process has ended with code {code}" + (f" ({signal.strsignal(-code)})" if code < 0 else "")
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__

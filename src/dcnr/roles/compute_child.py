@@ -5,52 +5,64 @@ from __future__ import annotations
 import json
 import math
 import os
-import tempfile
 import threading
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
 from dcnr.compute.environment import variables
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
+from dcnr.runtime.children import ChildProcess
+from dcnr.runtime.forks import FORK_SERVERS, can_fork, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 
 
 def run_child(
     module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
 ) -> Generator[Any]:
-    """Runs ``python -m MODULE ARGUMENTS`` with the settings of a numeric class, and yields its JSON lines. Raises :class:`ComputeError` if
-    it fails or hangs. ``kernels``: more environment variables, which are read while torch is loaded."""
+    """Yields the JSON lines of a :func:`started` child."""
+    with started("recomputing", module, arguments, threads, portable, kernels) as lines:
+        yield from lines
+
+
+@contextmanager
+def started(
+    subject: str,
+    module: str,
+    arguments: Sequence[object],
+    threads: int,
+    portable: bool,
+    kernels: Mapping[str, str] | None = None,
+) -> Iterator[Iterator[Any]]:
+    """Runs ``python -m MODULE ARGUMENTS`` with the settings of a numeric class until the block ends, and gives its JSON lines. These raise
+    :class:`ComputeError` about ``subject`` if it fails or hangs. ``kernels``: more environment variables, for the loading of torch."""
     # A fork server sets these variables itself. Passing them would select another server than that of this process's PNodes.
     loaded = None if kernels else computing(threads, portable)
     environment = os.environ | ({} if loaded is not None and can_fork() else variables(threads, portable))
     environment |= kernels or {}
-    with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
-        process = FORK_SERVERS.popen(module, [*map(str, arguments)], environment, stderr, loaded)
-        assert process.stdin is not None
-        assert process.stdout is not None
-        over, hung = threading.Event(), list[str]()
-        threading.Thread(target=_kill_if_hung, args=(process, over, hung), name="watchdog", daemon=True).start()
-        with process.stdin, process.stdout:
-            try:
-                yield from map(json.loads, process.stdout)
-                code = process.wait()
-            finally:
-                over.set()
-                process.kill()
-                process.wait()
+    over, hung = threading.Event(), list[str]()
+
+    def lines() -> Iterator[Any]:
+        yield from map(json.loads, process.stdout)
+        code = process.wait()
         if hung:
-            raise ComputeError(f"recomputing failed: {hung[0]}. Run the command again")
+            raise ComputeError(f"{subject} failed: {hung[0]}. Run the command again")
         if code != 0:
-            stderr.seek(0)
-            last = stderr.read().decode(errors="replace").strip().splitlines()[-1:]
-            raise ComputeError(f"recomputing failed: {last[0] if last else f'exit {code}'}")
+            last = errors().splitlines()[-1:]
+            raise ComputeError(f"{subject} failed: {last[0] if last else f'exit {code}'}")
+
+    with FORK_SERVERS.running(module, [*map(str, arguments)], environment, loaded) as (process, errors):
+        threading.Thread(target=_kill_if_hung, args=(process, over, hung), name="watchdog", daemon=True).start()
+        try:
+            yield lines()
+        finally:
+            over.set()
 
 
 def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[str]) -> None:
-    """Kills a recomputing child process that uses no CPU for longer than a transfer of examples may take. A fixed deadline is unknown."""
+    """Kills a child process that uses no CPU for longer than a transfer of examples may take. A fixed deadline is unknown."""
     limits = replace(
         LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
     )

@@ -8,21 +8,21 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, BinaryIO
+from typing import Any
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if "dcnr.moved" not in sys.modules:
+if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) != 1:
     os.execv(sys.executable, sys.orig_argv)
 
 from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
 from dcnr.pnode.data_parallel import tasks
+from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorTable
 from dcnr.runtime.worker import outcome
@@ -47,11 +47,11 @@ class _TrackedCalls:
 
 
 class _TaskRunner:
-    """Main loop of the data-parallel worker process: runs tasks from ``file``, microbatches on a thread pool, and writes the results."""
+    """Main loop of the data-parallel worker process: runs the tasks from ``pipes``, microbatches on a thread pool, and writes the results."""
 
-    def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, results: BinaryIO) -> None:
-        self._executor, self._table, self._file, self._results = executor, table, file, results
-        self._write_lock = threading.Lock()
+    def __init__(self, executor: Executor, table: TensorTable, pipes: frames.Pipes) -> None:
+        self._executor, self._table, self._pipes = executor, table, pipes
+        self._pool_lock = threading.Lock()
         self._threads = 0
         self._waiting: dict[int, Any] = {}
         self._microbatches: SimpleQueue[int] = SimpleQueue()
@@ -72,14 +72,14 @@ class _TaskRunner:
                 self._send(frames.ALIVE, 0, b"")
 
     def _grow_pool(self, count: int) -> None:
-        with self._write_lock:
+        with self._pool_lock:
             for _ in range(self._threads, count):
                 threading.Thread(target=self._compute, name="microbatch", daemon=True).start()
                 self._threads += 1
 
     def _listen(self) -> None:
-        while (frame := frames.read(self._file)) is not None:
-            kind, task, data = frame
+        while True:
+            kind, task, data = self._pipes.inbox.get()
             if kind == frames.END:
                 # dict.pop is atomic, so either this thread or the one that computes gets the task.
                 if self._waiting.pop(task, None) is not None:
@@ -89,7 +89,6 @@ class _TaskRunner:
             if isinstance(request, tasks.Open):  # In a group, most of them wait for other machines.
                 self._grow_pool(request.window)
             (self._microbatches if isinstance(request, tasks.Microbatch) else self._others).put(task)
-        os._exit(0)
 
     def _keep(self, shape: tuple[int, ...], dtype: str, data: memoryview) -> TensorRef:
         tensor = self._table.backend.empty(shape, dtype)
@@ -123,9 +122,7 @@ class _TaskRunner:
         return self._table.backend.view(self._table.get(ref.handle))
 
     def _send(self, kind: int, task: int, data: bytes) -> None:
-        with self._write_lock:
-            self._results.write(frames.pack(kind, task, data))
-            self._results.flush()
+        self._pipes.send(kind, task, data, flush=True)
 
 
 def _failure(reason: str, vnode: str = "") -> bytes:
@@ -133,38 +130,37 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 
 
 def main() -> int:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
     threads, kernels, home, *device = sys.argv[1:]
-    with os.fdopen(os.dup(1), "wb") as results:
-        os.dup2(2, 1)  # What libraries print must not come between the results.
-        from dcnr.compute import environment
-        from dcnr.model.io import node_packages
+    from dcnr.compute import environment
+    from dcnr.model.io import node_packages
 
-        environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
-        # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
-        if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
-            environment.downgrade_portable()
-        from dcnr.compute.backend import TorchBackend
-        from dcnr.compute.data_parallel.executor import ModelExecutor
-        from dcnr.roles.gpu import GpuProcess
-        from dcnr.roles.group import connect
-        from dcnr.runtime.tensors import CountedTable
-        from dcnr.system.home import HomeObjects
+    environment.keep_freed_memory()  # Before the first thread starts.
+    pipes = open_pipes()
+    environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
+    # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
+    if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
+        environment.downgrade_portable()
+    from dcnr.compute.backend import TorchBackend
+    from dcnr.compute.data_parallel.executor import ModelExecutor
+    from dcnr.roles.gpu import GpuProcess
+    from dcnr.roles.group import connect
+    from dcnr.runtime.tensors import CountedTable
+    from dcnr.system.home import HomeObjects
 
-        node_packages.install()
-        table = CountedTable(TorchBackend())
-        waiting: set[int] = set()
-        gpu = GpuProcess(device[0], int(device[1]), Path(home)) if device and device[0] != "cpu" else None
-        executor = ModelExecutor(
-            table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting), gpu
-        )
-        worker = _TaskRunner(executor, table, sys.stdin.buffer, results)
+    node_packages.install()
+    table = CountedTable(TorchBackend())
+    waiting: set[int] = set()
+    gpu = GpuProcess(device[0], int(device[1]), Path(home)) if device and device[0] != "cpu" else None
+    executor = ModelExecutor(
+        table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting), gpu
+    )
+    worker = _TaskRunner(executor, table, pipes)
 
-        def waits() -> bool:
-            return bool(waiting) or (gpu is not None and gpu.waiting)
+    def waits() -> bool:
+        return bool(waiting) or (gpu is not None and gpu.waiting)
 
-        threading.Thread(target=worker.keep_alive, args=(waits,), name="keepalive", daemon=True).start()
-        worker.run(int(threads))
+    threading.Thread(target=worker.keep_alive, args=(waits,), name="keepalive", daemon=True).start()
+    worker.run(int(threads))
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.
 
 

@@ -10,21 +10,20 @@ import json
 import logging
 import os
 import re
-import signal
-import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from queue import SimpleQueue
-from typing import IO, Any
+from typing import IO
 
 from dcnr.compute.gpu.faults import FAULTS
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.machine import Computed
-from dcnr.runtime import frames
+from dcnr.roles.child import open_pipes
+from dcnr.runtime import children, frames
 from dcnr.runtime.durable import replacing
 from dcnr.runtime.ports import Parcel
 
@@ -103,7 +102,7 @@ class GpuProcess:
     def __init__(self, device: str, limit_bytes: int, home: Path | None = None) -> None:
         """``home``: where the GPU's status is saved."""
         self._device, self._limit_bytes, self._home = device, limit_bytes, home
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: children.ChildProcess | None = None
         self.report = GpuReport(device=device)
         self.waiting = False
         """Whether a call waits for the GPU, so that this process uses no CPU without hanging."""
@@ -112,13 +111,10 @@ class GpuProcess:
         from dcnr.compute.data_parallel.parcels import packed, unpacked
 
         if self._process is None:
-            command = [sys.executable, "-P", "-m", "dcnr.roles.gpu"]
             # Libraries that ignore torch's settings obey this one.
             environment = os.environ | {"NVIDIA_TF32_OVERRIDE": "0"}
             try:
-                self._process = subprocess.Popen(
-                    command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
-                )
+                self._process = children.start("dcnr.roles.gpu", (), environment)
             except OSError as error:
                 raise ComputeError(f"its process could not be started: {error}") from error
         facts = unpacked(self.call(packed(("select", self._device, self._limit_bytes)), LIMITS.gpu_start_s))
@@ -145,23 +141,16 @@ class GpuProcess:
         process, self._process = self._process, None
         if process is not None:
             process.kill()
-            threading.Thread(target=_reap, args=(process,), name="gpu end", daemon=True).start()
+            threading.Thread(target=children.end, args=(process,), name="gpu end", daemon=True).start()
         if failure and self._home is not None:
             logger.warning("GPU: the CPU takes over from the GPU for this session: %s", failure)
             replace(self.report, failure=failure).save(self._home)
 
 
-def _reap(process: subprocess.Popen[bytes]) -> None:
-    with contextlib.suppress(OSError), process:
-        pass
-
-
-def _exchange(process: subprocess.Popen[bytes], parcel: Parcel, reply: Future[Parcel]) -> None:
-    assert process.stdin is not None
-    assert process.stdout is not None
+def _exchange(process: children.ChildProcess, parcel: Parcel, reply: Future[Parcel]) -> None:
     try:
         _write(process.stdin, parcel)
-        reply.set_result(_read(process.stdout))
+        reply.set_result(_read(lambda: frames.read(process.stdout)))
     except ComputeError as error:
         reply.set_exception(error)
     except (OSError, ValueError, EOFError):
@@ -176,51 +165,33 @@ def _write(file: IO[bytes], parcel: Parcel) -> None:
     file.flush()
 
 
-def _read(file: IO[bytes]) -> Parcel:
-    """Reads a call or its reply. Raises :class:`ComputeError` for a failure, and ``EOFError``."""
-
-    def frame() -> tuple[int, int, bytes]:
-        if (found := frames.read(file)) is None:
-            raise EOFError
-        return found
-
-    kind, count, head = frame()
+def _read(next_frame: Callable[[], frames.Frame]) -> Parcel:
+    """Reads a call or its reply. Raises :class:`ComputeError` for a failure."""
+    kind, count, head = next_frame()
     if kind == frames.END:
         raise ComputeError(head.decode())
-    return head.decode(), [frame()[2] for _ in range(count)]
+    return head.decode(), [next_frame()[2] for _ in range(count)]
 
 
 def main() -> int:
     """Runs the calls that arrive on stdin, and ends when that is closed, even if the GPU hangs."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
-    calls: SimpleQueue[Any] = SimpleQueue()
+    pipes = open_pipes()
+    import torch
 
-    def listen() -> None:
-        with contextlib.suppress(EOFError):
-            while True:
-                calls.put(_read(sys.stdin.buffer))
-        os._exit(0)
+    from dcnr.compute.gpu.server import GpuServer
+    from dcnr.model.io import node_packages
+    from dcnr.runtime.worker import outcome
 
-    threading.Thread(target=listen, name="calls", daemon=True).start()
-    with os.fdopen(os.dup(1), "wb") as replies:
-        os.dup2(2, 1)  # What libraries print must not come between the replies.
-        import torch
-
-        from dcnr.compute.gpu.server import GpuServer
-        from dcnr.model.io import node_packages
-        from dcnr.runtime.worker import outcome
-
-        torch.set_num_threads(1)
-        node_packages.install()
-        server = GpuServer()
-        while True:
-            done = outcome(server, 0, calls.get())
-            if isinstance(done, Computed):
-                _write(replies, done.result)
-            else:
-                reason = done.reason.strip().partition("\n")[0][:_REASON_CHARACTERS]
-                replies.write(frames.pack(frames.END, 0, reason.encode()))
-                replies.flush()
+    torch.set_num_threads(1)
+    node_packages.install()
+    server = GpuServer()
+    while True:
+        done = outcome(server, 0, _read(pipes.inbox.get))
+        if isinstance(done, Computed):
+            _write(pipes.out, done.result)
+        else:
+            reason = done.reason.strip().partition("\n")[0][:_REASON_CHARACTERS]
+            pipes.send(frames.END, data=reason.encode(), flush=True)
 
 
 if __name__ == "__main__":

@@ -55,8 +55,8 @@ from dcnr.roles.process import (
 )
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard
+from dcnr.runtime import children
 from dcnr.runtime.driver import Driver, Ports
-from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.runtime.machine_name import alias
 from dcnr.runtime.ports import EventSink, ObjectTransfer
 from dcnr.runtime.process_worker import ProcessWorker
@@ -206,16 +206,19 @@ class PNodeProcess:
     # --- components ----------------------------------------------------------------------------------------
 
     def _serving_processes(self) -> ServingProcesses:
-        program = PROGRAM, [str(serving_threads(self.options.serving_threads))], dict(os.environ), sys.stderr
-        # A new program, because the fork servers have loaded torch.
-        start = partial(FORK_SERVERS.popen, *program, None)
+        arguments, environment = [serving_threads(self.options.serving_threads)], dict(os.environ)
+
+        async def start() -> children.AsyncChild:
+            # A new program, because the fork servers have loaded torch.
+            return self.throttle.track(await children.start_async(PROGRAM, arguments, environment))
+
         signing = None if self.member is None else partial(sign, self.folder.key)
         kind = ServingProcesses
         if RESPONSES in self.options.misbehave:
             from dcnr.roles.misbehaving import LyingServingProcesses
 
             kind = LyingServingProcesses
-        return kind(self.folder, LIMITS, self.throttle.tracked(start), self.worker.yield_processor, signing)
+        return kind(self.folder, LIMITS, start, self.worker.yield_processor, signing)
 
     def _pack(self, task: Any) -> bytes:
         """Serializes a task for a data-parallel worker process."""

@@ -1,10 +1,9 @@
-"""Start-up and shutdown code that all processes share: home folder, listening, signals, restarts, and exit with the parent."""
+"""Start-up and shutdown code that all processes share: home folder, listening, signals and restarts."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import ipaddress
 import json
 import logging
@@ -12,7 +11,6 @@ import os
 import signal
 import socket
 import sys
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -23,6 +21,8 @@ from typing import TYPE_CHECKING, NoReturn
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
 from dcnr.errors import AddressInUse, UsageError
 from dcnr.protocol.messages import Descriptor
+from dcnr.roles.child import end_with_parent
+from dcnr.runtime.children import command
 
 if TYPE_CHECKING:
     from dcnr.data.remote.buckets import Buckets
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-_PR_SET_PDEATHSIG = 1  # Of linux/prctl.h.
 _HANG_FACTOR = "DCNR_HANG_FACTOR"
 
 
@@ -82,7 +81,7 @@ class Restart:
     environment is changed. ``arguments``: of ``dcnr``; none = the command line of this process."""
 
     def __init__(self, arguments: Sequence[str] = ()) -> None:
-        self._command = ["-P", "-m", "dcnr.cli.main", *arguments] if arguments else sys.orig_argv[1:]
+        self._command = command("dcnr.cli.main", *arguments)[1:] if arguments else sys.orig_argv[1:]
         self._variables, self._started_at = dict(os.environ), time.monotonic()
         inherited = os.environ.get(_HANG_FACTOR, "")
         self.factor = int(inherited) if inherited.isdecimal() else 1
@@ -168,7 +167,7 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     child = supervised()
     if child:
-        threading.Thread(target=_end_with_parent, name="lifeline", daemon=True).start()
+        end_with_parent()
     folder = HomeFolder(home)
     try:
         # A supervised process writes stderr to an unlimited file, so log only warnings there. The home has the full log.
@@ -179,20 +178,6 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
 
 def supervised() -> bool:
     return os.environ.get("DCNR_LIFELINE") == "1"
-
-
-def _end_with_parent() -> None:
-    """End this process with its parent. Only the parent holds the other end of our standard input, so its end of file
-    means that the parent has died.
-
-    A stopped process cannot read, so request a signal that wakes it. Without a request, Linux only does so (SIGHUP and
-    SIGCONT) if all threads have stopped and the new parent is in another session, which is often not true in containers.
-    """
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGCONT)
-    while os.read(0, 4096):
-        pass
-    os._exit(1)
 
 
 def announce_ready(hub: LinkHub) -> None:

@@ -9,11 +9,8 @@ from __future__ import annotations
 import json
 import logging
 import os
-import signal
 import sys
-import threading
 from pathlib import Path
-from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
@@ -22,8 +19,8 @@ if "dcnr.moved" not in sys.modules:
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, UsageError
-from dcnr.inference.pipes import Pipes
-from dcnr.runtime import frames
+from dcnr.roles.child import open_pipes
+from dcnr.runtime.frames import Pipes
 
 if TYPE_CHECKING:
     from dcnr.inference.compiler import Backend
@@ -50,22 +47,12 @@ class _ToPNode(logging.Handler):
 
 
 def main() -> int:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which ends this process.
-    with os.fdopen(os.dup(1), "wb") as out:
-        os.dup2(2, 1)  # Output of libraries must not come between the frames.
-        pipes = Pipes(inbox=SimpleQueue(), out=out)
-        threading.Thread(target=_read_frames, args=(pipes,), name="requests", daemon=True).start()
-        try:
-            _serve(pipes)
-        except (DCNRError, OSError, ValueError, RuntimeError) as error:
-            pipes.report({"failed": str(error) or type(error).__name__})
-        return 1
-
-
-def _read_frames(pipes: Pipes) -> None:
-    while (frame := frames.read(sys.stdin.buffer)) is not None:
-        pipes.inbox.put(frame)
-    os._exit(0)
+    pipes = open_pipes()
+    try:
+        _serve(pipes)
+    except (DCNRError, OSError, ValueError, RuntimeError) as error:
+        pipes.report({"failed": str(error) or type(error).__name__})
+    return 1
 
 
 def _serve(pipes: Pipes) -> None:

@@ -48,7 +48,7 @@ class TrainingWorkers:
         # The fork server has loaded torch with the PNode's own kernels.
         alike = portable == options.portable
         start = partial(FORK_SERVERS.popen_alike, *process) if alike else partial(FORK_SERVERS.popen, *process, None)
-        return ProcessWorker(self._throttle.tracked(start), self._pack, tasks.unpack)
+        return ProcessWorker(lambda: self._throttle.track(start()), self._pack, tasks.unpack)
 
     async def offered(self, own: Capabilities) -> Capabilities:
         """Adds to the capabilities of the PNode's process what its workers offer."""

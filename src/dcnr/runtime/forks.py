@@ -14,13 +14,15 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import IO, Any, Protocol
+from typing import IO, Any
 
 from dcnr.errors import Unavailable
+from dcnr.runtime import children
+from dcnr.runtime.children import NO_GRPC_FORK, ChildProcess
 
 SERVER = "dcnr.cli.processes.fork_server"
 ORCHESTRATOR, PNODE, PORTABLE_PNODE = "orchestrator", "pnode", "portable-pnode"
@@ -33,35 +35,18 @@ NUMBER = struct.Struct("i")
 
 _READ_LATER = ("DCNR_", "AWS_", "XDG_", "PYTEST_")
 """Prefixes of environment variables that no import reads, so children that differ only in these (or proxies) share a fork server."""
-_ALWAYS = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
-"""Environment of every child, which gRPC reads at import. No process forks after it has used gRPC."""
 _LOAD_TIMEOUT_S = 180.0
 """Deadline for a fork server to load its code: that takes 4 s alone, and over 60 s were seen on two cores with a load of twelve."""
-
-
-class ChildProcess(Protocol):
-    """The subset of :class:`subprocess.Popen` that a supervisor needs."""
-
-    pid: int
-    returncode: int
-    stdin: IO[bytes] | None
-    stdout: IO[bytes] | None
-
-    def poll(self) -> int | None: ...
-    def wait(self, timeout: float | None = None) -> int: ...
-    def send_signal(self, sig: int) -> None: ...
-    def terminate(self) -> None: ...
-    def kill(self) -> None: ...
 
 
 class Forked:
     """A process that a server has forked, with the methods of :class:`subprocess.Popen`."""
 
-    def __init__(self, pid: int, handle: int, status: int) -> None:
+    def __init__(self, pid: int, handle: int, status: int, stdin: int, stdout: int) -> None:
         self.pid = pid
         self.returncode: int = None  # type: ignore[assignment]  # As Popen declares it.
-        self.stdin: IO[bytes] | None = None
-        self.stdout: IO[bytes] | None = None
+        self.stdin: IO[bytes] = os.fdopen(stdin, "wb")
+        self.stdout: IO[bytes] = os.fdopen(stdout, "rb")
         self._handle = handle
         """The pidfd of the process. Unlike a process id, it is never reused."""
         self._status = status
@@ -104,7 +89,7 @@ class Forked:
 class _ForkServer:
     """Handle of one fork server. ``control``: the socket for requests. ``process``: ``None`` if another process has started it."""
 
-    def __init__(self, control: socket.socket, process: subprocess.Popen[bytes] | None = None) -> None:
+    def __init__(self, control: socket.socket, process: ChildProcess | None = None) -> None:
         control.settimeout(_LOAD_TIMEOUT_S)
         self._control, self._process = control, process
         self._lock = threading.Lock()
@@ -115,38 +100,34 @@ class _ForkServer:
         control, child_end = socket.socketpair()
         with child_end:
             # stdout is a socket too: Python checks once whether it is seekable, which it is in no forked child.
-            process = subprocess.Popen(
-                [sys.executable, "-P", "-m", SERVER, loaded],
-                stdin=child_end.fileno(),
-                stdout=child_end.fileno(),
-                stderr=subprocess.DEVNULL,  # Its children hit the same import errors, and report them.
-                env=environment,
-                process_group=0,
+            # stderr is dropped, because its children hit the same import errors, and report them.
+            process = children.start(
+                SERVER, [loaded], environment, stdin=child_end, stdout=child_end, stderr=subprocess.DEVNULL
             )
         return _ForkServer(control, process)
 
-    def fork(
-        self, module: str, arguments: Sequence[str], environment: Mapping[str, str], files: Sequence[int]
-    ) -> Forked:
-        """Fork a child that runs like ``python -P -m MODULE ARGUMENTS`` in its own process group, with ``files`` as stdin, stdout and
-        stderr. Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
+    def fork(self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]) -> Forked:
+        """Fork a child like that of :func:`children.start`. Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
         request = {"module": module, "arguments": [*arguments], "environment": {**environment}, "folder": _folder()}
         data = json.dumps(request).encode()
-        status, child_end = os.pipe()
+        status, stdin, stdout = os.pipe(), os.pipe(), os.pipe()
+        parent_ends, child_ends = (status[0], stdin[1], stdout[0]), (status[1], stdin[0], stdout[1])
         try:
             with self._lock:
-                socket.send_fds(self._control, [NUMBER.pack(len(data))], [child_end, *files])
+                socket.send_fds(self._control, [NUMBER.pack(len(data))], [*child_ends, stderr.fileno()])
                 self._control.sendall(data)
                 answer, handles, _, _ = socket.recv_fds(self._control, NUMBER.size, 1)
             if not answer:
                 raise ConnectionResetError("a process that starts others has ended")
         except BaseException:
-            os.close(status)
+            for end in parent_ends:
+                os.close(end)
             self._control.close()  # After an interruption, the answer to another request could come.
             raise
         finally:
-            os.close(child_end)
-        return Forked(NUMBER.unpack(answer)[0], handles[0], status)
+            for end in child_ends:
+                os.close(end)
+        return Forked(NUMBER.unpack(answer)[0], handles[0], *parent_ends)
 
     def end(self) -> None:
         self._control.close()
@@ -199,20 +180,35 @@ class ForkServers:
     def popen(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any], loaded: str | None
     ) -> ChildProcess:
-        """Start a child like ``python -P -m MODULE ARGUMENTS`` in its own process group, with pipes for stdin and stdout. ``loaded``: the
-        preloaded modules of the server that forks it; ``None`` = start a new program. Raises :class:`Unavailable`."""
-        environment = {**environment, **_ALWAYS}
+        """Start a child like :func:`children.start`. ``loaded``: the preloaded modules of the server that forks it; ``None`` = start a new
+        program. Raises :class:`Unavailable`."""
         if loaded is None or not can_fork():
-            return _program(module, arguments, environment, stderr)
+            return children.start(module, arguments, environment, stderr=stderr)
+        environment = {**environment, **NO_GRPC_FORK}
+        with contextlib.suppress(OSError):
+            return self._server(environment, loaded).fork(module, arguments, environment, stderr)
+        self._forget(environment, loaded)  # Somebody has killed the server.
+        try:
+            return self._server(environment, loaded).fork(module, arguments, environment, stderr)
+        except OSError as error:
+            raise Unavailable(f"no process could be started: {error}") from error
 
-        def fork(files: Sequence[int]) -> Forked:
+    @contextlib.contextmanager
+    def running(
+        self, module: str, arguments: Sequence[str], environment: Mapping[str, str], loaded: str | None
+    ) -> Iterator[tuple[ChildProcess, Callable[[], str]]]:
+        """Context manager for a child of :meth:`popen` that ends with the block. Gives the child, and a function that returns its stderr."""
+
+        def errors() -> str:
+            stderr.seek(0)
+            return stderr.read().decode(errors="replace").strip()
+
+        with tempfile.TemporaryFile() as stderr, self.hold():
+            process = self.popen(module, arguments, environment, stderr, loaded)
             try:
-                return self._server(environment, loaded).fork(module, arguments, environment, files)
-            except OSError:  # Somebody has killed the server.
-                self._forget(environment, loaded)
-                return self._server(environment, loaded).fork(module, arguments, environment, files)
-
-        return _with_pipes(fork, stderr)
+                yield process, errors
+            finally:
+                children.end(process)
 
     def inherit(self, control: socket.socket) -> None:
         """Use the fork server that has forked this process, at the socket ``control``, for further children."""
@@ -222,13 +218,12 @@ class ForkServers:
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
     ) -> ChildProcess:
         """Start a child like :meth:`popen`, from the fork server of this process if it has one, so that no further server is needed."""
-        own = self._own
-        if own is not None:
+        if (own := self._own) is not None:
             try:
-                return _with_pipes(lambda files: own.fork(module, arguments, environment, files), stderr)
-            except Unavailable:  # The server has ended.
+                return own.fork(module, arguments, environment, stderr)
+            except OSError:  # The server has ended.
                 self._own = None
-        return _program(module, arguments, environment, stderr)
+        return children.start(module, arguments, environment, stderr=stderr)
 
     def _server(self, environment: Mapping[str, str], loaded: str) -> _ForkServer:
         key = _key(environment, loaded)
@@ -244,36 +239,9 @@ class ForkServers:
             server.end()
 
 
-def _program(
-    module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
-) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-P", "-m", module, *arguments]
-    return subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=environment, process_group=0
-    )
-
-
-def _with_pipes(fork: Callable[[Sequence[int]], Forked], stderr: IO[Any]) -> Forked:
-    """Call ``fork`` with new pipes for stdin and stdout, and with ``stderr``. Raises :class:`Unavailable`."""
-    stdin, stdout = os.pipe(), os.pipe()
-    try:
-        process = fork((stdin[0], stdout[1], stderr.fileno()))
-    except BaseException as error:
-        os.close(stdin[1])
-        os.close(stdout[0])
-        if isinstance(error, OSError):
-            raise Unavailable(f"no process could be started: {error}") from error
-        raise
-    finally:
-        os.close(stdin[0])
-        os.close(stdout[1])
-    process.stdin, process.stdout = open(stdin[1], "wb", 0), open(stdout[0], "rb")  # noqa: SIM115
-    return process
-
-
 def _key(environment: Mapping[str, str], loaded: str) -> tuple[str, ...]:
     """Returns the key that selects a fork server. It contains no secrets, so PNodes never have them in their memory."""
-    environment = {**environment, **_ALWAYS}
+    environment = {**environment, **NO_GRPC_FORK}
     read = (n for n in environment if not n.startswith(_READ_LATER) and not n.lower().endswith("_proxy"))
     return (loaded, *(f"{name}={environment[name]}" for name in sorted(read)))
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import struct
-from typing import IO
+from dataclasses import dataclass
+from queue import SimpleQueue
+from typing import IO, Any
 
 _HEAD = struct.Struct("<BQQ")
 HEAD_BYTES = _HEAD.size
+Frame = tuple[int, int, bytes]
+"""Kind, number and data."""
 
 DATA = 0
 """Kind of frame with an inference request or response chunk (protobuf), or with a data-parallel worker's task or result."""
@@ -36,11 +41,27 @@ def unpack(head: bytes) -> tuple[int, int, int]:
     return kind, number, size
 
 
-def read(file: IO[bytes]) -> tuple[int, int, bytes] | None:
-    """The next frame; ``None`` if the other end is closed."""
-    head = file.read(HEAD_BYTES)
-    if len(head) < HEAD_BYTES:
-        return None
-    kind, number, size = unpack(head)
-    data = file.read(size)
-    return (kind, number, data) if len(data) == size else None
+def read(file: IO[bytes]) -> Frame:
+    """Reads the next frame. Raises ``EOFError`` if the other end is closed."""
+    if len(head := file.read(HEAD_BYTES)) == HEAD_BYTES:
+        kind, number, size = unpack(head)
+        if len(data := file.read(size)) == size:
+            return kind, number, data
+    raise EOFError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pipes:
+    """A worker process's end of the pipes to its parent. Any thread may send, because a buffered file locks each write."""
+
+    inbox: SimpleQueue[Frame]
+    out: IO[bytes]
+
+    def send(self, kind: int, number: int = 0, data: bytes = b"", *, flush: bool = False) -> None:
+        self.out.write(pack(kind, number, data))
+        if flush:
+            self.out.flush()
+
+    def report(self, state: dict[str, Any]) -> None:
+        """Tells the PNode of a change in a serving process's state."""
+        self.send(STATE, data=json.dumps(state).encode(), flush=True)

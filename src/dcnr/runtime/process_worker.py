@@ -20,7 +20,7 @@ from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
 from dcnr.machine import Computed, ComputeFailed, Event
 from dcnr.runtime import frames
-from dcnr.runtime.forks import ChildProcess
+from dcnr.runtime.children import ChildProcess
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 
 logger = logging.getLogger(__name__)
@@ -115,10 +115,9 @@ class ProcessWorker:
             _inherit_niceness(child.process.pid)
             writer = threading.Thread(target=_write, args=(child, child.process), daemon=True)
             writer.start()
-            assert child.process.stdout is not None
-            with child.process.stdout as stdout:
-                while (frame := frames.read(stdout)) is not None:
-                    self._call(self._on_frame, child, *frame)
+            with child.process.stdout as stdout, contextlib.suppress(EOFError):
+                while True:
+                    self._call(self._on_frame, child, *frames.read(stdout))
             child.outbox.put(None)
             writer.join()
             reason = f"the process that computes has ended with code {child.process.wait()}"
@@ -169,13 +168,7 @@ def _inherit_niceness(pid: int) -> None:
 
 
 def _write(child: _WorkerProcess, process: ChildProcess) -> None:
-    assert process.stdin is not None
-    try:
-        with process.stdin as file:
-            while (frame := child.outbox.get()) is not None:
-                rest = memoryview(frame)
-                while rest:  # A pipe without a buffer may take a part.
-                    rest = rest[file.write(rest) :]
-                file.flush()
-    except BrokenPipeError:
-        logger.debug("the process has ended")
+    with contextlib.suppress(BrokenPipeError), process.stdin as file:  # The reader thread reports the end.
+        while (frame := child.outbox.get()) is not None:
+            file.write(frame)
+            file.flush()

@@ -13,7 +13,6 @@ import queue
 import signal
 import socket
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -25,7 +24,8 @@ from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.errors import Unavailable
 from dcnr.membership.names import invented, readable
-from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE, ORCHESTRATOR, ChildProcess, computing
+from dcnr.runtime.children import ChildProcess
+from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE, ORCHESTRATOR, computing
 from dcnr.runtime.process_start import start_of
 
 if TYPE_CHECKING:
@@ -137,7 +137,6 @@ class Child:
     def reap(self, timeout_s: float | None) -> None:
         """Wait for the child to exit, and close its pipe. Raises :class:`subprocess.TimeoutExpired`."""
         self.process.wait(timeout_s)
-        assert self.process.stdin is not None
         self.process.stdin.close()
 
 
@@ -486,7 +485,6 @@ class LocalNetwork:
         with open(home / "stderr.log", "ab") as log:
             log_from = log.tell()
             process = FORK_SERVERS.popen(self.main, [*arguments, "--home", str(home)], environment, log, loaded)
-        assert process.stdout is not None
         lines: queue.Queue[bytes] = queue.Queue(1)
         threading.Thread(target=_read_first_line, args=(process.stdout, lines), daemon=True).start()
         return Child(
@@ -527,20 +525,10 @@ def _invite(address: str, *, trusted: bool) -> str:
 
 def _output(*arguments: str) -> str:
     """Run a `dcnr` command and return its stdout. It runs in a child process, because this one must not load gRPC."""
-    with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
-        process = FORK_SERVERS.popen("dcnr.cli.main", arguments, os.environ, stderr, ORCHESTRATOR)
-        assert process.stdin is not None
-        assert process.stdout is not None
-        with process.stdin, process.stdout:
-            try:
-                code = process.wait(_READY_TIMEOUT_S)  # Its few lines fit into the pipe.
-            finally:
-                process.kill()
-            if code == 0:
-                return process.stdout.read().decode()
-        stderr.seek(0)
-        message = stderr.read().decode(errors="replace").strip()
-    raise Unavailable(f"`dcnr {' '.join(arguments[:2])}` failed: {message}")
+    with FORK_SERVERS.running("dcnr.cli.main", arguments, os.environ, ORCHESTRATOR) as (process, errors):
+        if process.wait(_READY_TIMEOUT_S) != 0:  # Its few lines fit into the pipe.
+            raise Unavailable(f"`dcnr {' '.join(arguments[:2])}` failed: {errors()}")
+        return process.stdout.read().decode()
 
 
 def _read_first_line(stdout: IO[bytes], lines: queue.Queue[bytes]) -> None:

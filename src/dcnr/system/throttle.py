@@ -14,15 +14,17 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from queue import SimpleQueue
+from typing import TYPE_CHECKING, TypeVar
 
 import psutil
 
-from dcnr.runtime.forks import ChildProcess
+if TYPE_CHECKING:
+    from dcnr.runtime.children import AsyncChild, ChildProcess
 
+_Child = TypeVar("_Child", "ChildProcess", "AsyncChild")
 _TICK_S = 0.1
 """Interval of the throttle's decisions: too short for a fan to follow, and ten times the resolution of processor times."""
 _STOPPED_MOST_S = 4.0
@@ -42,7 +44,7 @@ class _Worker:
 
 
 class Throttle:
-    """Limits a PNode's processor time to :attr:`budget`. Call it on the event loop's thread, except for the functions of :meth:`tracked`."""
+    """Limits a PNode's processor time to :attr:`budget`. Call it on the event loop's thread, except for :meth:`track`."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -56,16 +58,11 @@ class Throttle:
         self._user_s = self._system_s = 0.0
         """Processor time of the worker processes, including those that have ended."""
 
-    def tracked(self, start: Callable[[], ChildProcess]) -> Callable[[], ChildProcess]:
-        """Wraps a function that starts a worker process, so that its processor time is measured and limited."""
-
-        def start_tracked() -> ChildProcess:
-            child = start()
-            with suppress(psutil.Error):  # It has ended already.
-                self._started.put(_Worker(process=psutil.Process(child.pid)))
-            return child
-
-        return start_tracked
+    def track(self, child: _Child) -> _Child:
+        """Measures and limits the processor time of a new worker process, and returns that process."""
+        with suppress(psutil.Error):  # It has ended already.
+            self._started.put(_Worker(process=psutil.Process(child.pid)))
+        return child
 
     def limit(self, budget: float) -> None:
         self.budget = budget

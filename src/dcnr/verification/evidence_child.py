@@ -6,17 +6,16 @@ process, because the number of threads (for an inference response, its second ar
 
 from __future__ import annotations
 
-import json
 import math
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from dcnr.config import LIMITS
-from dcnr.errors import ComputeError, DCNRError, UsageError
+from dcnr.errors import ComputeError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
 from dcnr.inference.validation import check as check_question
 from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Release, Send, TensorRef
@@ -29,6 +28,7 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
+from dcnr.roles.child import json_lines
 from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable, trimmed_to
 from dcnr.trust.evidence import Evidence, from_file
@@ -260,15 +260,11 @@ def check(path: Path, threads: int, portable: bool = False) -> dict[str, object]
     return {"numeric_class": numeric_class, "differences": differences(evidence.account, computed, rerun.network)}
 
 
-def main() -> int:
-    try:
-        node_packages.install()
-        sys.stdout.write(json.dumps(check(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"])) + "\n")
-    except DCNRError as error:
-        sys.stderr.write(f"{error}\n")
-        return 1
-    return 0
+@json_lines
+def main() -> Iterator[dict[str, object]]:
+    node_packages.install()
+    yield check(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -9,19 +9,20 @@ import hashlib
 import json
 import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from dcnr.client.blocking import Client
-from dcnr.errors import DCNRError, Refused
+from dcnr.errors import Refused
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
 from dcnr.protocol.messages import RowsRef
+from dcnr.roles.child import json_lines
 from dcnr.roles.client import connect
 from dcnr.session.columns import applied
 from dcnr.session.record import Record
@@ -77,11 +78,6 @@ def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
     return {vnode: hashlib.sha256(data).hexdigest() for vnode, data in objects.items()}
 
 
-def _emit(line: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps(line) + "\n")
-    sys.stdout.flush()
-
-
 def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:
     """Returns the L2 distance between the recomputed weights and the session's after ``step``, relative to the norm of those."""
     from dcnr.compute.state_object import read_weights
@@ -96,9 +92,12 @@ def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, ste
     return math.sqrt(apart / (norm or 1.0))
 
 
-def recompute(folder: Path, portable: bool) -> None:
-    """Prints this process's numeric class. Then trains from the base step to the last checkpoint, and prints every loss and, at each
+@json_lines
+def main() -> Iterator[dict[str, Any]]:
+    """Yields this process's numeric class. Then trains from the base step to the last checkpoint, and yields every loss and, at each
     checkpoint, every state's sha256 and, for a mixed session, the distance of the weights."""
+    folder, portable = Path(sys.argv[1]), sys.argv[2] == "1"
+    node_packages.install()
     request = json.loads((folder / "request.json").read_text())
     from dcnr.compute.environment import adopt_class
 
@@ -106,7 +105,7 @@ def recompute(folder: Path, portable: bool) -> None:
     from dcnr.compute.portable import is_supported
     from dcnr.oracle import Trainer
 
-    _emit({"numeric_class": numeric_class, "portable_supported": is_supported()})
+    yield {"numeric_class": numeric_class, "portable_supported": is_supported()}
     record = Record.from_bytes((folder / "record.json").read_bytes())
     definition = from_canonical_json((folder / "definition.json").read_bytes())
     commits = set(request["commits"])
@@ -127,22 +126,12 @@ def recompute(folder: Path, portable: bool) -> None:
             del objects
         while trainer.steps_done < max(commits):
             done = trainer.step()
-            _emit({"step": done.step, "loss": done.loss})
+            yield {"step": done.step, "loss": done.loss}
             if done.step in commits:
                 states = trainer.state_objects()
                 distance = _distance(trainer.network, states, folder, done.step) if record.recipe.mixed else 0.0
-                _emit({"commit": done.step, "states": frozen | _hashes(states), "distance": distance})
-
-
-def main() -> int:
-    try:
-        node_packages.install()
-        recompute(Path(sys.argv[1]), sys.argv[2] == "1")
-    except DCNRError as error:
-        sys.stderr.write(f"{error}\n")
-        return 1
-    return 0
+                yield {"commit": done.step, "states": frozen | _hashes(states), "distance": distance}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -5,19 +5,18 @@ As the main module it is a worker process. One runs on each core, so that the ma
 
 from __future__ import annotations
 
-import json
-import os
+import hashlib
 import sys
-import tempfile
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any
 
-from dcnr.compute.environment import prepare, variables
-from dcnr.errors import ComputeError, DCNRError
-from dcnr.runtime.forks import FORK_SERVERS, PNODE, ChildProcess, can_fork
+from dcnr.compute.environment import prepare
+from dcnr.roles.child import json_lines
+from dcnr.roles.compute_child import started
 
 _MEMORY_SHARE = 0.5
 """Share of the available memory that is tested; the rest is left to the machine's owner."""
@@ -72,33 +71,18 @@ def judge(workers: Sequence[CoreReport]) -> StressResult:
 
 def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
     """Stress-test ``cores`` cores and up to half of ``memory_bytes`` for ``seconds``, to find faults. Raises :class:`ComputeError`."""
-    share = int(memory_bytes * _MEMORY_SHARE / cores)
-    environment = os.environ | ({} if can_fork() else variables(1, portable=False))
-    with FORK_SERVERS.hold(), tempfile.TemporaryFile() as stderr:
-        children: list[ChildProcess] = []
-        try:
-            for _ in range(cores):
-                arguments = [str(seconds), str(share)]
-                children.append(FORK_SERVERS.popen(__name__, arguments, environment, stderr, PNODE))
-            outputs = [child.stdout.read() for child in children if child.stdout is not None]
-            codes = [child.wait() for child in children]
-        finally:
-            for child in children:
-                child.kill()
-                child.wait()
-                for pipe in (child.stdin, child.stdout):
-                    if pipe is not None:
-                        pipe.close()
-        if code := next(filter(None, codes), 0):
-            stderr.seek(0)
-            last = stderr.read().decode(errors="replace").strip().splitlines()[-1:]
-            raise ComputeError(f"a computing process failed: {last[0] if last else f'exit {code}'}")
-    return judge([CoreReport(**json.loads(output)) for output in outputs])
+    arguments = seconds, int(memory_bytes * _MEMORY_SHARE / cores)
+    with ExitStack() as stack:
+        outputs = [
+            stack.enter_context(started("a computing process", __name__, arguments, 1, False)) for _ in range(cores)
+        ]
+        return judge([CoreReport(**report) for lines in outputs for report in lines])
 
 
-def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
-    import hashlib
-
+@json_lines
+def main() -> Iterator[dict[str, Any]]:
+    seconds, memory_bytes = float(sys.argv[1]), int(sys.argv[2])
+    prepare(1, portable=False)
     import numpy as np
 
     from dcnr.compute.numeric_class import kernels
@@ -123,7 +107,7 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
     memory_changed += sum(
         hashlib.sha256(block).digest() != sha256 for block, sha256 in zip(blocks, written, strict=True)
     )
-    return {
+    yield {
         "rounds": rounds,
         "kernels": first,
         "changed": dict(changed),
@@ -132,16 +116,5 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
     }
 
 
-def main() -> int:
-    try:
-        prepare(1, portable=False)
-        report = _work(float(sys.argv[1]), int(sys.argv[2]))
-    except DCNRError as error:
-        sys.stderr.write(f"{error}\n")
-        return 1
-    sys.stdout.write(json.dumps(report) + "\n")
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

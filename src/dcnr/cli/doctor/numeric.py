@@ -6,32 +6,24 @@ As the main module it is the computing process, because settings must be made be
 from __future__ import annotations
 
 import json
-import os
 import platform
-import subprocess
-import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from dcnr.compute.environment import prepare, variables
-from dcnr.errors import ComputeError, DCNRError, UsageError
+from dcnr.errors import UsageError
+from dcnr.roles.child import json_lines
+from dcnr.roles.compute_child import started
 
 _CPU_KEYS = ("vendor_id", "cpu family", "model", "model name")
 
 
 def measure() -> dict[str, Any]:
     """Returns this machine's CPU, its portable numeric class, and a sha256 of each kernel's result. Raises :class:`ComputeError`."""
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", __name__],
-        env=os.environ | variables(1, portable=True),
-        capture_output=True,
-        text=True,
-    )
-    if done.returncode != 0:
-        last = done.stderr.strip().splitlines()[-1:]
-        raise ComputeError(f"the portable kernels failed: {last[0] if last else f'exit {done.returncode}'}")
-    result: dict[str, Any] = json.loads(done.stdout)
-    return result
+    with started("the portable kernels", __name__, (), 1, True, variables(1, portable=True)) as lines:
+        (result,) = lines
+    return dict(result)
 
 
 def read(file: Path) -> dict[str, Any]:
@@ -73,19 +65,14 @@ def cpu() -> dict[str, str]:
     return facts
 
 
-def main() -> int:
-    try:
-        prepare(1, portable=True)
-    except DCNRError as error:
-        sys.stderr.write(f"{error}\n")
-        return 1
+@json_lines
+def main() -> Iterator[dict[str, Any]]:
+    prepare(1, portable=True)
     from dcnr.compute import numeric_class
 
     name, facts, _ = numeric_class.measure(1, portable=True)
-    result = {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}
-    sys.stdout.write(json.dumps(result) + "\n")
-    return 0
+    yield {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

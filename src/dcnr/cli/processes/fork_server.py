@@ -20,6 +20,7 @@ from selectors import EVENT_READ, DefaultSelector
 
 from dcnr.cli.main import parser
 from dcnr.errors import DCNRError
+from dcnr.runtime.children import command
 from dcnr.runtime.forks import FORK_SERVERS, NUMBER, ORCHESTRATOR, PORTABLE_PNODE
 
 _EVERY_ROLE = (
@@ -83,7 +84,7 @@ def main() -> None:
     if request.folder:
         os.chdir(request.folder)
     sys.argv = [request.module, *request.arguments]
-    sys.orig_argv = [sys.executable, "-P", "-m", *sys.argv]
+    sys.orig_argv = command(*sys.argv)
     setproctitle(" ".join(sys.orig_argv))
     sys.exit(importlib.import_module(request.module).main())
 

@@ -9,7 +9,6 @@ The environment is that of ``transformers``, for which templates are written.
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import json
 import signal
@@ -22,6 +21,8 @@ from jinja2 import Template, TemplateError, nodes
 from jinja2.ext import Extension, loopcontrols
 from jinja2.parser import Parser
 from jinja2.sandbox import ImmutableSandboxedEnvironment
+
+from dcnr.runtime.children import limit_memory
 
 _PYTHON_ERRORS = (ArithmeticError, LookupError, TypeError, ValueError, AttributeError, RecursionError)
 _CONTINUE = "DCNR_CONTINUES_HERE "
@@ -113,11 +114,7 @@ def _joined(pieces: Iterable[str], most: int) -> str:
 
 
 def main(cpu_s: float, memory_bytes: int, characters: int) -> None:
-    if sys.platform != "win32":
-        import resource
-
-        with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
-            resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+    limit_memory(memory_bytes)
     for line in sys.stdin.buffer:
         # The timer counts CPU time, so a busy machine does not matter. Its signal ends the process.
         signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import signal
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,6 +12,7 @@ from dcnr.config import LIMITS, Limits
 from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.chat.call_probe import PROBES, recognized
 from dcnr.inference.chat.tools import CallFormat, reads_tools
+from dcnr.runtime import children
 
 PLAIN = (
     "{% for message in messages %}"
@@ -31,7 +30,7 @@ class ChatTemplates:
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         self._limits = limits
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: children.AsyncChild | None = None
         self._lock = asyncio.Lock()
         self._call_formats: dict[str, CallFormat | None] = {}
         """The result of the probe for each template with tools, of which a release has at most one."""
@@ -65,7 +64,6 @@ class ChatTemplates:
         async with self._lock:
             try:
                 process = self._process = self._process or await self._start()
-                assert process.stdin is not None
                 # Without draining, because the child stops reading while its replies are not read.
                 process.stdin.write(lines)
                 replies = []
@@ -87,31 +85,22 @@ class ChatTemplates:
             self._call_formats[template] = recognized(*(text if isinstance(text, str) else "" for text in texts))
         return self._call_formats.get(template)
 
-    async def _reply(self, process: asyncio.subprocess.Process) -> dict[str, str]:
-        assert process.stdout is not None
+    async def _reply(self, process: children.AsyncChild) -> dict[str, str]:
         if line := await process.stdout.readline():
             reply: dict[str, str] = json.loads(line)
             return reply
         code = await process.wait()
-        self._process = None
         if code == -signal.SIGVTALRM:
             raise UsageError(f"the model's chat template computes for more than {self._limits.template_cpu_s:g} s")
         raise Unavailable(f"the process that runs chat templates has ended with {code}")
 
-    async def _start(self) -> asyncio.subprocess.Process:
+    async def _start(self) -> children.AsyncChild:
         limits = self._limits
         arguments = (limits.template_cpu_s, limits.template_memory_bytes, limits.template_characters)
-        return await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "dcnr.inference.chat.rendering", *map(str, arguments)),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            process_group=0,  # Ctrl-C is for this process.
-            limit=12 * limits.template_characters + 1000,  # JSON has up to 12 bytes for a character.
-        )
+        line_bytes = 12 * limits.template_characters + 1000  # JSON has up to 12 bytes for a character.
+        return await children.start_async("dcnr.inference.chat.rendering", arguments, limit=line_bytes)
 
     async def _end(self) -> None:
         process, self._process = self._process, None
         if process is not None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+            await children.end_async(process)

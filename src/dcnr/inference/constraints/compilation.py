@@ -7,7 +7,6 @@ next one. Then follows a line with ``ended`` and its exit code.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import resource
@@ -19,6 +18,7 @@ from collections.abc import Iterator
 
 from dcnr.inference.constraints.matcher import compile_error, start_error
 from dcnr.inference.constraints.schemas import FORMATS, Path, Schema, json_rule, transform
+from dcnr.runtime.children import limit_memory
 
 _STACK_BYTES = 1 << 20
 """Less than the threads of a serving process have, so that a grammar that would overflow their stacks overflows this one."""
@@ -78,8 +78,7 @@ def _answer(line: bytes) -> None:
 
 
 def main(memory_bytes: int) -> None:
-    with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
-        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+    limit_memory(memory_bytes)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     threading.stack_size(_STACK_BYTES)
     for line in sys.stdin.buffer:

@@ -6,16 +6,15 @@ import asyncio
 import contextlib
 import hashlib
 import json
-import os
 import re
 import signal
-import sys
-from asyncio.subprocess import Process
+from asyncio.subprocess import STDOUT
 from collections.abc import Iterator, Mapping
 
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, Unavailable
 from dcnr.inference.constraints.schemas import Schema, refusal
+from dcnr.runtime import children
 
 _QUICK_PROCESSES, _QUICK_SHARE = 4, 0.1
 """Number of grammars that are compiled at once, and their share of the CPU time. One that needs more is costly, and starts again in a
@@ -37,7 +36,7 @@ class GrammarSandbox:
         self._open: list[bytes] = []
         """The keys of the checks that wait or run."""
         self._costly: list[bytes] = []
-        self._idle: list[Process] = []
+        self._idle: list[children.AsyncChild] = []
         """Processes that are kept while checks are open, because starting one takes longer than a quick check."""
         self._verdicts: dict[bytes, bytes] = {}
 
@@ -59,7 +58,7 @@ class GrammarSandbox:
             finally:
                 if not self._open:
                     idle, self._idle = self._idle, []
-                    await asyncio.gather(*map(_end, idle))
+                    await asyncio.gather(*map(children.end_async, idle))
         self._verdicts[key] = verdict
         if len(self._verdicts) > _REMEMBERED:
             del self._verdicts[next(iter(self._verdicts))]
@@ -87,8 +86,6 @@ class GrammarSandbox:
         if key in self._verdicts:
             return self._verdicts[key], True
         process = self._idle.pop() if self._idle else await self._start()
-        assert process.stdin is not None
-        assert process.stdout is not None
         verdict = message = b""
         try:
             process.stdin.write(b"%g %b\n" % (cpu_s, request))
@@ -98,27 +95,16 @@ class GrammarSandbox:
             if not (line and (verdict or timed_out)):
                 raise Unavailable(f"the process that compiles grammars has ended: {message.decode(errors='replace')}")
         except BaseException:
-            await _end(process)
+            await children.end_async(process)
             raise
         self._idle.append(process)
         unfinished = json.dumps(["", [], f"it could not be compiled in {cpu_s:g} s of CPU time"]).encode()
         return verdict or unfinished, not timed_out
 
-    async def _start(self) -> Process:
-        return await asyncio.create_subprocess_exec(
-            *(
-                sys.executable,
-                "-P",
-                "-m",
-                "dcnr.inference.constraints.compilation",
-                str(self._limits.template_memory_bytes),
-            ),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            process_group=0,  # Ctrl-C is for this process.
-            limit=2 * self._limits.grammar_bytes + (64 << 10),  # A verdict has keys of its schema.
-        )
+    async def _start(self) -> children.AsyncChild:
+        module, limits = "dcnr.inference.constraints.compilation", self._limits
+        line_bytes = 2 * limits.grammar_bytes + (64 << 10)  # A verdict has keys of its schema.
+        return await children.start_async(module, [limits.template_memory_bytes], stderr=STDOUT, limit=line_bytes)
 
 
 @contextlib.contextmanager
@@ -128,11 +114,3 @@ def _listed(key: bytes, keys: list[bytes]) -> Iterator[None]:
         yield
     finally:
         keys.remove(key)
-
-
-async def _end(process: Process) -> None:
-    """Ends a sandbox process and its fork."""
-    if process.returncode is None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a zombie.
-            os.killpg(process.pid, signal.SIGKILL)
-    await process.communicate(b"")

@@ -1,0 +1,78 @@
+"""The start of a child process (:mod:`dcnr.runtime.children`): it reserves stdout for its parent, and ends with that parent.
+
+This module imports little, so a child can report that the rest does not load.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from queue import SimpleQueue
+from typing import BinaryIO, NoReturn
+
+from dcnr.errors import DCNRError
+from dcnr.runtime import frames
+
+_PR_SET_PDEATHSIG = 1  # Of linux/prctl.h.
+
+
+def open_pipes() -> frames.Pipes:
+    """Returns a worker process's pipes to its parent. The process ends when the parent closes them, whatever it computes."""
+    pipes = frames.Pipes(inbox=SimpleQueue(), out=_take_stdout())
+
+    def read() -> None:
+        with suppress(EOFError):
+            while True:
+                pipes.inbox.put(frames.read(sys.stdin.buffer))
+        os._exit(0)
+
+    threading.Thread(target=read, name="frames", daemon=True).start()
+    return pipes
+
+
+def json_lines(results: Callable[[], Iterable[object]]) -> Callable[[], NoReturn]:
+    """Makes a generator the ``main`` of a child of :mod:`~dcnr.roles.compute_child`, which prints each result as a JSON line."""
+
+    def main() -> NoReturn:
+        end_with_parent()
+        out = _take_stdout()
+        try:
+            for result in results():
+                out.write(json.dumps(result).encode() + b"\n")
+                out.flush()
+        except DCNRError as error:
+            sys.exit(str(error))
+        sys.exit(0)
+
+    return main
+
+
+def end_with_parent() -> None:
+    """Ends this process, which gets no input, when its parent has died: only the parent holds the other end of stdin.
+
+    A stopped process cannot read, so request a signal that wakes it. Without a request, Linux only does so (SIGHUP and
+    SIGCONT) if all threads have stopped and the new parent is in another session, which is often not true in containers.
+    """
+
+    def wait() -> None:
+        if sys.platform == "linux":
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGCONT)
+        while os.read(0, 4096):
+            pass
+        os._exit(1)
+
+    threading.Thread(target=wait, name="lifeline", daemon=True).start()
+
+
+def _take_stdout() -> BinaryIO:
+    """Returns the pipe to the parent. From now on, what libraries print goes to stderr, and Ctrl-C is left to the parent."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    out = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)
+    return out

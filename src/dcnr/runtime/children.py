@@ -1,0 +1,98 @@
+"""Starts modules as child processes, and kills and reaps them. :mod:`dcnr.roles.child` is the side of the child.
+
+A child has pipes for stdin and stdout, and ends when its stdin is closed, so it does not outlive a parent that is killed. It has a process
+group of its own, so Ctrl-C reaches only the parent. :mod:`~dcnr.runtime.forks` starts such children faster.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import IO, TYPE_CHECKING, Any, Protocol, cast
+
+if TYPE_CHECKING:
+    from asyncio import StreamReader, StreamWriter
+    from asyncio.subprocess import Process
+
+    class AsyncChild(Process):
+        """An asyncio process with both pipes."""
+
+        stdin: StreamWriter
+        stdout: StreamReader
+
+
+NO_GRPC_FORK = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
+"""Added to the environment of children, where gRPC reads it at import. No process forks after it has used gRPC."""
+
+
+class ChildProcess(Protocol):
+    """The subset of :class:`subprocess.Popen` that a forked child has too."""
+
+    pid: int
+    returncode: int
+    stdin: IO[bytes]
+    stdout: IO[bytes]
+
+    def poll(self) -> int | None: ...
+    def wait(self, timeout: float | None = None) -> int: ...
+    def send_signal(self, sig: int) -> None: ...
+    def terminate(self) -> None: ...
+    def kill(self) -> None: ...
+
+
+def command(module: str, *arguments: object) -> list[str]:
+    """Returns the command that runs a module with this interpreter, without importing from the working directory."""
+    return [sys.executable, "-P", "-m", module, *map(str, arguments)]
+
+
+def start(
+    module: str, arguments: Sequence[object], environment: Mapping[str, str] | None = None, **options: Any
+) -> ChildProcess:
+    """Starts a child. ``environment``: ``None`` = that of this process. ``options``: of ``Popen``. Raises ``OSError``."""
+    return cast(ChildProcess, subprocess.Popen(command(module, *arguments), **_defaults(environment) | options))
+
+
+def end(process: ChildProcess) -> None:
+    """Kills a child if it still runs, waits for it, and closes its pipes."""
+    process.kill()
+    process.wait()
+    with suppress(BrokenPipeError), process.stdout:
+        process.stdin.close()
+
+
+async def start_async(
+    module: str, arguments: Sequence[object], environment: Mapping[str, str] | None = None, **options: Any
+) -> AsyncChild:
+    """Like :func:`start`, for an event loop. The option ``limit`` is the longest line that can be read, in bytes."""
+    import asyncio  # The parent of a local network does not load it.
+
+    process = await asyncio.create_subprocess_exec(*command(module, *arguments), **_defaults(environment) | options)
+    return cast("AsyncChild", process)
+
+
+async def end_async(process: AsyncChild) -> None:
+    """Like :func:`end`, for an event loop. It also kills the forks of the child."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a zombie.
+            os.killpg(process.pid, signal.SIGKILL)
+    await process.communicate(b"")
+    with suppress(ConnectionError):  # Otherwise asyncio may log that the child has not read all.
+        await process.stdin.wait_closed()
+
+
+def limit_memory(size_bytes: int) -> None:
+    """Limits the address space of this process, a sandbox. macOS refuses that; there, only the limit of CPU time applies."""
+    if sys.platform != "win32":
+        import resource
+
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_AS, (size_bytes, size_bytes))
+
+
+def _defaults(environment: Mapping[str, str] | None) -> dict[str, Any]:
+    variables = None if environment is None else {**environment, **NO_GRPC_FORK}
+    return {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": variables, "process_group": 0}
