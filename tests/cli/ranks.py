@@ -6,12 +6,13 @@ and ``FOLDER/answers-1``.
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from pathlib import Path
 
 from dcnr.compute.environment import prepare
-from dcnr.devtools.bench import pipelining
+from dcnr.devtools.bench import train_baselines
 
 
 def main() -> None:
@@ -21,9 +22,9 @@ def main() -> None:
 
     for rank in range(len(stages)):
         if os.fork() == 0:  # noqa: TID251 - Nothing here uses gRPC.
-            sys.argv[1:] = [str(rank), str(Path(folder, "rendezvous")), *stages]
-            with Path(folder, "requests").open() as sys.stdin, Path(folder, f"answers-{rank}").open("w") as sys.stdout:
-                pipelining.main()
+            with Path(folder, "requests").open() as sys.stdin:
+                answers = list(train_baselines.pipelining(rank, str(Path(folder, "rendezvous")), stages))
+            Path(folder, f"answers-{rank}").write_text(json.dumps(answers))
             return
     codes = [os.waitstatus_to_exitcode(os.wait()[1]) for _ in stages]
     sys.exit(max(map(abs, codes)))

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -30,11 +31,13 @@ from dcnr.devtools.bench import (
     mirror,
     overhead,
     placement,
-    segment,
     train,
+    train_baselines,
 )
+from dcnr.devtools.bench.harness import alternate, figure, short_figure
+from dcnr.devtools.bench.processes import JsonChild
 from dcnr.devtools.bench.stage import stage
-from dcnr.devtools.bench.train import PlacedStage, Samples, ask, child, memory, split
+from dcnr.devtools.bench.train import PlacedStage, Samples, ask, memory, split
 from dcnr.errors import ComputeError, Unavailable, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -97,13 +100,6 @@ def test_memory_is_compared_at_the_peak_of_sessions_that_were_placed_alike() -> 
     assert (found["value"], found["goal"], found["holds"]) == (24, 100 << 20, True)
 
 
-@pytest.fixture
-def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(train, "BATCH", 4)
-    monkeypatch.setattr(train, "DROPPED", 1)
-    monkeypatch.setattr(train, "MEASURED", 2)
-
-
 def written(folder: Path, definitions: list[Definition]) -> list[Path]:
     files = [folder / f"{number}.json" for number in range(len(definitions))]
     for file, definition in zip(files, definitions, strict=True):
@@ -117,46 +113,63 @@ def halves() -> list[Definition]:
     return [stage(network, network.order[:at]), stage(network, network.order[at:])]
 
 
-def request(microbatches: int, **more: object) -> str:
+def request(microbatches: int) -> str:
     """What :func:`ask` sends."""
-    return json.dumps({"batch": 4, "microbatches": microbatches, "dropped": 1, "measured": 2, **more}) + "\n"
+    return json.dumps({"batch": 4, "microbatches": microbatches, "dropped": 1, "measured": 2}) + "\n"
 
 
 @pytest.mark.trial(long=True)
 def test_pipelining_trains_both_stages_with_any_number_of_microbatches(tmp_path: Path) -> None:
     (tmp_path / "requests").write_text(request(2) + request(4))
     command = [sys.executable, "-m", "tests.cli.ranks", tmp_path, *written(tmp_path, halves())]
-    subprocess.run(command, check=True, cwd=ROOT, env=os.environ | {"GLOO_SOCKET_IFNAME": train.loopback()})
+    subprocess.run(command, check=True, cwd=ROOT)
     for rank in range(2):
-        answers = [json.loads(line) for line in (tmp_path / f"answers-{rank}").read_text().splitlines()]
+        answers = json.loads((tmp_path / f"answers-{rank}").read_text())
         assert [len(samples) for samples in answers] == [2, 2]
         assert min(map(min, answers)) > 0
 
 
 @pytest.mark.parametrize("last", [False, True])
-def test_plain_pytorch_trains_either_segment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], last: bool
-) -> None:
-    monkeypatch.setattr(sys, "argv", ["", str(written(tmp_path, halves())[last])])
-    monkeypatch.setattr(sys, "stdin", io.StringIO(request(4, in_flight=1 if last else 3, last=last)))
-    segment.main()
-    sizes = json.loads(capsys.readouterr().out)
+def test_plain_pytorch_trains_either_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: bool) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO(request(4)))
+    (sizes,) = train_baselines.stage_memory(str(written(tmp_path, halves())[last]), 1 if last else 3, last)
     assert len(sizes) == 2
     assert min(sizes) > 50 << 20, "torch alone is larger"
 
 
-@pytest.mark.usefixtures("tiny")
-def test_all_children_get_the_same_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONUNBUFFERED", "1")
-    echo = ("json.tool", ["--json-lines", "--no-indent"], 1)
-    with child(*echo) as first, child(*echo) as second:
-        for microbatches in (2, 4):
-            assert ask([first, second], microbatches, last=True) == 2 * [json.loads(request(microbatches, last=True))]
+def test_all_children_get_the_same_request(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "echo.py").write_text(
+        "from dcnr.devtools.bench.processes import replies\ndef echo(name): return replies(lambda **sent: [name, sent])"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    for name, value in {"BATCH": 4, "DROPPED": 1, "MEASURED": 2}.items():
+        monkeypatch.setattr(train, name, value)
+    echo: Any = SimpleNamespace(__module__="echo", __name__="echo")
+    with JsonChild(echo, "first") as first, JsonChild(echo, tmp_path) as second:
+        assert ask([first, second], 2) == ["first", json.loads(request(2))]
+        assert ask([second, first], 4) == [str(tmp_path), json.loads(request(4))]
 
 
 def test_a_child_that_ends_early_is_an_error() -> None:
-    with child("dcnr.devtools.bench.stage", [], 1) as ends, pytest.raises(ComputeError, match="ended early"):
-        ask([ends], 4, in_flight=1, last=True)
+    with JsonChild(sys.exit, 0) as ends:
+        for _ in range(2):
+            with pytest.raises(ComputeError, match="ended early"):
+                ends.ask()
+
+
+def test_contenders_alternate_within_each_round(capsys: pytest.CaptureFixture[str]) -> None:
+    assert alternate(2, "ab", lambda name, number: [number, name], str) == {
+        "a": [0, "a", 1, "a"],
+        "b": [0, "b", 1, "b"],
+    }
+    assert capsys.readouterr().err.splitlines() == [f"round {n} of 2: {name}" for n in (1, 2) for name in "ab"]
+
+
+def test_a_goal_is_checked_before_rounding() -> None:
+    goals = {"at_least": True, "at_most": False, "above": True, "below": False}
+    assert {goal: figure("f", 1.00001, "s", None, [], **{goal: 1})["holds"] for goal in goals} == goals
+    assert [figure("f", 1, "s", None, [], **{goal: 1})["holds"] for goal in goals] == [True, True, False, False]
+    assert list(short_figure("f", 1, "s", None, at_most=None)) == ["figure", "value", "unit", "against"]
 
 
 @pytest.mark.trial(long=True)
@@ -167,7 +180,7 @@ def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.Mo
     monkeypatch.setattr(finetune, "MODEL", finetune.MODEL | small)
     monkeypatch.setattr(finetune, "THREADS", 1)
     (line,) = finetune.measure(2)
-    assert (line["bench"], line["figure"], line["unit"]) == ("finetune", "of_transformers", "ratio")
+    assert (line["figure"], line["unit"]) == ("of_transformers", "ratio")
     ours, theirs = line["samples"]["network"], line["samples"]["baseline"]
     assert len(ours) == len(theirs) == 2 * finetune.MEASURED
     assert line["value"] == round(median(ours) / median(theirs), 4)
@@ -186,7 +199,7 @@ def test_the_heads_line_compares_both_forms(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(head, "ROWS", 1)
     monkeypatch.setattr(head, "DIM", 64)
     (line,) = head.measure(1)
-    assert (line["bench"], line["figure"], line["unit"]) == ("head", "tied_head_memory", "ratio")
+    assert (line["figure"], line["unit"]) == ("tied_head_memory", "ratio")
     (written,), (run,) = line["samples"]["written"], line["samples"]["run"]
     assert line["value"] == round(run / written, 4)
     # The logits alone are 64 MiB; they and their gradient are what the written form holds.
@@ -224,8 +237,8 @@ def test_placements_line_is_of_a_problem_that_is_solved(monkeypatch: pytest.Monk
     monkeypatch.setattr(placement, "PNODES", 6)
     assert len(placement.a_problem().network.vnodes) == 12
     (line,) = placement.measure(3)
-    assert set(line) == {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
-    assert (line["bench"], line["unit"], len(line["samples"])) == ("placement", "s", 3)
+    assert set(line) == {"figure", "value", "unit", "against", "goal", "holds", "samples"}
+    assert (line["unit"], len(line["samples"])) == ("s", 3)
     assert line["value"] == round(sorted(line["samples"])[1], 4)
     assert line["holds"] == (line["value"] < line["goal"])
     assert line["against"].startswith("12 VNodes in a chain, 6 PNodes")
@@ -250,7 +263,7 @@ def test_csv_lines_compare_with_pyarrow_in_time_and_memory() -> None:
     found = {line["figure"]: line for line in data.tables(1, rows=50_000)}
     assert list(found) == ["csv_time", "csv_time_without_pyarrow", "csv_memory", "csv_memory_without_pyarrow"]
     for line in found.values():
-        assert set(line) == {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
+        assert set(line) == {"figure", "value", "unit", "against", "goal", "holds", "samples"}
         (mine,), (theirs,) = line["samples"].values()
         assert line["value"] == round(mine / theirs, 4) > 0
     assert "50,000 rows of 5 columns" in found["csv_time"]["against"]
@@ -278,7 +291,7 @@ def test_text_lines_compare_with_the_library(monkeypatch: pytest.MonkeyPatch) ->
 def test_the_link_benchmark_tells_its_share_of_the_line_and_the_longest_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "TENSOR_S", 0.2)
     used, wait = link.measure(2, "8M")
-    assert (used["bench"], used["figure"], used["goal"], len(used["samples"])) == ("link", "utilization", 0.9, 2)
+    assert (used["figure"], used["goal"], len(used["samples"])) == ("utilization", 0.9, 2)
     assert used["holds"] == (used["value"] >= 0.9)
     assert 0 < used["value"] <= 1.1
     assert (wait["figure"], wait["unit"], wait["goal"], len(wait["samples"])) == ("heartbeat_wait", "s", 1.0, 2)

@@ -29,7 +29,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.log import Author, Entry, Kind
 from tests.waiting import until
 
-FIELDS = {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
+FIELDS = {"figure", "value", "unit", "against", "goal", "holds", "samples"}
 
 
 def a_loss(regain_s: float) -> PNodeLoss:
@@ -42,7 +42,7 @@ def test_a_regain_may_take_three_seconds_and_two_steps() -> None:
     for slowest, holds in ((3.5, True), (3.6, False)):
         regain, lost = regains([a_loss(1.0), a_loss(slowest), a_loss(9.0)])
         assert set(regain) == set(lost) == FIELDS
-        assert (regain["bench"], regain["value"], regain["goal"], regain["holds"]) == ("recovery", slowest, 3.5, holds)
+        assert (regain["value"], regain["goal"], regain["holds"]) == (slowest, 3.5, holds)
         assert [part["regain_s"] for part in regain["samples"]["losses"]] == [1.0, slowest, 9.0]
         assert lost["value"] == pytest.approx(recovery.PNODES * (slowest - 0.1))
         assert lost["holds"] is None

@@ -27,6 +27,7 @@ def test_the_simulated_figures_stand_beside_their_goals(monkeypatch: pytest.Monk
     ]
     assert figures["speed_8"]["holds"] == (figures["speed_8"]["value"] >= 1400)
     assert figures["sent_2"]["holds"]
+    assert {figure["bench"] for figure in figures.values()} == {"scale"}
     assert figures["fleet_8_mixed"]["value"] > 1.2 * figures["fleet_8_exact"]["value"]
     assert 2 < figures["eight_pnodes_of_two"]["value"] <= 4
 

@@ -70,7 +70,7 @@ class Counting:
 def test_only_figures_with_goals_get_all_rounds_on_a_slow_machine(monkeypatch):
     monkeypatch.setattr(serve, "ENOUGH_S", -1.0)
     first, second = Counting(), Counting()
-    lines = list(serve.turns("gpt2", {"first": first, "second": second}, [256, 900], 3, 200))
+    lines = list(serve.speeds_of("gpt2", {"first": first, "second": second}, [256, 900], 3, 200))
     assert [len(text) for text in first.read_texts] == [serve.WARM_UP, 256, 256, 256, 900]
     assert (first.read_texts, first.continued) == (second.read_texts, second.continued)
     assert [speeds["first"] for _, count, speeds in lines if count == 4] == [[4.0] * 3, [4.0]]

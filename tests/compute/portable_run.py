@@ -10,7 +10,7 @@ from dcnr.compute.environment import measure_kernels, prepare
 def main():
     prepare(1, portable=True)
     from dcnr.compute import numeric_class
-    from dcnr.devtools.bench.measuring import random_tokens
+    from dcnr.devtools.bench.harness import random_tokens
     from dcnr.model import templates
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import SGD, AdamW, Muon, Recipe

@@ -19,7 +19,7 @@ from dcnr.data.text.tokenizer import TRAINING_DISTINCT_CHARACTERS, _training_pie
 MEASURE = """
 import sys
 from dcnr.data.text import prepare_text
-from dcnr.devtools.bench.measuring import peak_bytes
+from dcnr.devtools.bench.processes import peak_bytes
 
 before = peak_bytes()
 prepare_text(sys.argv[1], tokenizer=sys.argv[2])

@@ -1,1 +1,1 @@
-"""``dcnr bench``: a file for each benchmark."""
+"""``dcnr bench``: a file for each benchmark, listed in ``bench``. ``harness`` and ``processes`` have what they share."""

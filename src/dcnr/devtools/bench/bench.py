@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 from typing import Annotated
 
 import typer
@@ -108,9 +109,10 @@ def bench(
             raise UsageError(f"--{option} applies to the benchmark {options[option][0]}, not to {name}")
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
     benchmark = importlib.import_module(WITH_LORA[name] if lora else BENCHMARKS[name][0])
     for figure in benchmark.measure(rounds, **chosen):
-        print_json(figure)
+        print_json({"bench": name} | figure)
 
 
 # "\b" keeps the lines of a paragraph from being wrapped.

@@ -1,55 +1,43 @@
-"""``dcnr bench data``: reading a csv of a million rows, against pyarrow's own reader. :mod:`dcnr.devtools.bench.data_text` measures text.
-
-Run as a script, it is the measured process: it reads the file once and prints the seconds and the peak memory above the loaded libraries.
-"""
+"""``dcnr bench data``: reading a csv of a million rows, against pyarrow's own reader. :mod:`dcnr.devtools.bench.data_text` measures text."""
 
 from __future__ import annotations
 
-import json
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 import numpy as np
 
 from dcnr.devtools.bench import data_text
-from dcnr.devtools.bench.measuring import figure, peak_bytes
+from dcnr.devtools.bench.harness import Figure, Testbed, alternate, ratio
+from dcnr.devtools.bench.processes import call, peak_bytes
 
 ROWS = 1_000_000
 READERS = ("dcnr", "pyarrow", "python")
 """The csv readers that are compared. ``python`` is DCNR's fallback where pyarrow is not installed."""
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
+def measure(rounds: int) -> Iterator[Figure]:
     """Yield figures as they become known, as JSON data."""
     yield from tables(rounds)
     yield from data_text.text(rounds)
     yield from data_text.served(rounds)
 
 
-def tables(rounds: int, rows: int = ROWS) -> Iterator[dict[str, Any]]:
+def tables(rounds: int, rows: int = ROWS) -> Iterator[Figure]:
     """Measure time and memory for reading a csv with four float columns and one integer column into arrays."""
-    samples: dict[str, list[dict[str, float]]] = {reader: [] for reader in READERS}
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
-        path = Path(folder) / "table.csv"
+    with Testbed() as bed:
+        path = bed.folder / "table.csv"
         write_table(path, rows)
         size = path.stat().st_size
-        for _ in range(rounds):
-            for reader in READERS:
-                command = [sys.executable, "-P", "-m", __name__, reader, str(path)]
-                done = subprocess.run(command, capture_output=True, text=True, check=True)
-                samples[reader].append(json.loads(done.stdout))
+        samples = alternate(rounds, READERS, lambda reader, _: call(read, reader, path))
     against = f"pyarrow.csv.read_csv and to_numpy, {rows:,} rows of 5 columns, {size:,} bytes"
     for unit, name in (("seconds", "time"), ("bytes", "memory")):
-        middle = {reader: median(sample[unit] for sample in found) for reader, found in samples.items()}
         for reader, label in (("dcnr", f"csv_{name}"), ("python", f"csv_{name}_without_pyarrow")):
             raw = {one: [sample[unit] for sample in samples[one]] for one in (reader, "pyarrow")}
-            yield figure("data", label, middle[reader] / middle["pyarrow"], "ratio", against, raw)
+            yield ratio(label, raw, against)
 
 
 def write_table(path: Path, rows: int) -> None:
@@ -62,8 +50,8 @@ def write_table(path: Path, rows: int) -> None:
             np.savetxt(file, np.column_stack([reals, classes]), fmt="%.4f,%.4f,%.4f,%.4f,%d")
 
 
-def read(reader: str, path: Path) -> dict[str, float]:
-    """Read the file as ``reader`` does. Returns the seconds and the bytes that it took."""
+def read(reader: str, path: str) -> Iterator[dict[str, float]]:
+    """In a child process: read the file as ``reader`` does. Yields the seconds and the peak memory above the loaded libraries."""
     from pyarrow import csv
 
     from dcnr.data.tables import arrow_csv, csv_file, files
@@ -76,11 +64,7 @@ def read(reader: str, path: Path) -> dict[str, float]:
     if reader == "pyarrow":
         kept: Any = [column.to_numpy() for column in csv.read_csv(path).columns]
     else:
-        kept = files.read_table([path])
+        kept = files.read_table([Path(path)])
     seconds = time.perf_counter() - start
     assert kept
-    return {"seconds": seconds, "bytes": peak_bytes() - before}
-
-
-if __name__ == "__main__":
-    sys.stdout.write(json.dumps(read(sys.argv[1], Path(sys.argv[2]))) + "\n")
+    yield {"seconds": seconds, "bytes": peak_bytes() - before}

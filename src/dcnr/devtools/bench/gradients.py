@@ -1,15 +1,12 @@
 """``dcnr bench gradients``: validation loss of a small GPT with quantized gradients and updates, also delayed, against float32.
 
 It reads Python's library word by word, with as many words as a real vocabulary has. After half of the steps, one microbatch's gradient is a
-thousand times too large; there is one figure before this spike (the "accident") and one for the end. Each round is a seed. Run as a script,
-it is the process that trains, with one thread.
+thousand times too large; there is one figure before this spike (the "accident") and one for the end. Each round is a seed.
 """
 
 from __future__ import annotations
 
-import json
 import re
-import sys
 import sysconfig
 from collections import Counter
 from collections.abc import Iterator
@@ -20,7 +17,9 @@ from statistics import mean
 from typing import Any
 
 from dcnr.cli.show.output import warn
-from dcnr.roles.compute_child import run_child
+from dcnr.compute.environment import prepare
+from dcnr.devtools.bench.harness import Figure, short_figure
+from dcnr.devtools.bench.processes import compute
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCABULARY, CONTEXT = 16_000, 16
@@ -37,27 +36,22 @@ ACCIDENT = 1000.0
 GOAL = 1.005
 
 
-def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, steps: int = STEPS) -> Iterator[Figure]:
     """Yield four loss ratios for each optimizer: with and without delay, before the gradient spike and at the end."""
     sizes = steps, MICROBATCHES, VOCABULARY
+    against = f"float32: {steps} steps of {MICROBATCHES} microbatches with {CONTEXT} tokens, {VOCABULARY} words"
     for optimizer in RATES:
         losses: dict[str, list[list[float]]] = {kind: [] for kind in KINDS}
         with FORK_SERVERS.hold():
             for seed, (kind, (bits, delay)) in product(range(rounds), KINDS.items()):
                 warn(f"{optimizer}, seed {seed}, {kind.replace('_', ' ')}")
-                losses[kind] += run_child(__name__, [optimizer, bits, seed, *sizes, delay], 1, portable=False)
+                losses[kind] += compute(train, optimizer, bits, seed, *sizes, delay)
         for kind, (at, when) in product(("8_bits", "delay"), enumerate(("before_accident", "at_the_end"))):
             samples = {each: [found[at] for found in losses[each]] for each in (kind, "float32")}
             value = mean(samples[kind]) / mean(samples["float32"])
-            yield {
-                "bench": "gradients",
-                "figure": f"{optimizer}_loss_{when}" + "_with_delay" * (kind == "delay"),
-                "value": round(value, 5),
-                "unit": "ratio",
-                "against": f"float32: {steps} steps of {MICROBATCHES} microbatches with {CONTEXT} tokens, {VOCABULARY} words",
-                **({} if kind == "delay" else {"goal": GOAL, "holds": value <= GOAL}),
-                "samples": samples,
-            }
+            suffix, goal = ("_with_delay", None) if kind == "delay" else ("", GOAL)
+            name = f"{optimizer}_loss_{when}{suffix}"
+            yield short_figure(name, value, "ratio", against, digits=5, at_most=goal, samples=samples)
 
 
 def source_words(vocabulary: int) -> list[int]:
@@ -70,11 +64,9 @@ def source_words(vocabulary: int) -> list[int]:
 
 
 def train(
-    optimizer: str, bits: int, seed: int, steps: int, microbatches: int, vocabulary: int, delay: int = 0
-) -> list[float]:
-    """Train the model, and return its validation loss after half of the steps and at the end."""
-    from dcnr.compute.environment import prepare
-
+    optimizer: str, bits: int, seed: int, steps: int, microbatches: int, vocabulary: int, delay: int
+) -> Iterator[list[float]]:
+    """In a child process: train the model with one thread, and yield its validation loss after half of the steps and at the end."""
     prepare(1)
     import numpy as np
 
@@ -113,13 +105,4 @@ def train(
     for count in (steps // 2, steps - steps // 2):
         trainer.run(count)
         losses.append(trainer.loss({name: column[:VALIDATION_ROWS] for name, column in columns.items()}))
-    return losses
-
-
-def main() -> None:
-    optimizer, *numbers = sys.argv[1:]
-    sys.stdout.write(json.dumps(train(optimizer, *map(int, numbers))) + "\n")
-
-
-if __name__ == "__main__":
-    main()
+    yield losses

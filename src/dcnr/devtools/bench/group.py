@@ -6,11 +6,9 @@ largest resident size of a process that holds weights, torch included. Such a pr
 
 from __future__ import annotations
 
-import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import suppress
 from statistics import median
 from typing import Any
 
@@ -18,10 +16,8 @@ import psutil
 
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
-from dcnr.devtools.bench.measuring import random_tokens, step_speeds
+from dcnr.devtools.bench.harness import Figure, Testbed, alternate, short_figure, step_speeds, train_gpt
 from dcnr.errors import Unavailable
-from dcnr.model import templates
-from dcnr.roles.client import connect
 from dcnr.runtime.process_worker import PROGRAM
 from dcnr.runtime.supervisor import LocalNetwork
 
@@ -50,42 +46,31 @@ class _Group(LocalNetwork):
             threading.Event().wait(0.1)
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
-    speeds: dict[str, list[float]] = {"alone": [], "group": []}
+def measure(rounds: int) -> Iterator[Figure]:
     peaks = {"alone/pnode-0": 0, "group/pnode-0": 0, "group/member": 0}
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as running:
-        alone = running.enter_context(LocalNetwork(Path(name) / "alone", 1, 1, memory_bytes=4 << 30))
-        group = running.enter_context(_Group(Path(name) / "group", 0, 1))
-        clients = [running.enter_context(connect(each.address)) for each in (alone, group)]
-        group.form(clients[1])
-        for turn in range(rounds):
-            for kind, client in zip(speeds, clients, strict=True):
-                warn(f"round {turn + 1} of {rounds}: {kind}")
-                speeds[kind] += _train(client, MODEL, ROWS, MICROBATCHES, STEPS, {})
+    with Testbed() as bed:
+        alone = bed.network(1, name="alone", memory_bytes=4 << 30)
+        group = bed.enter_context(_Group(bed.folder / "group", 0, 1))
+        clients = {"alone": bed.client(alone), "group": bed.client(group)}
+        group.form(clients["group"])
+        speeds = alternate(rounds, clients, lambda k, _: _train(clients[k], MODEL, ROWS, MICROBATCHES, STEPS, {}), str)
         warn("memory")
-        for client in clients:
+        for client in clients.values():
             _train(client, LARGE, 1, 2, 2, peaks)
     single, *two = peaks.values()
-    for figure, value, model, samples in (
+    for name, value, model, samples in (
         ("speed_of_one", median(speeds["group"]) / median(speeds["alone"]), MODEL, speeds),
         ("memory_of_one", max(two) / max(single, 1), LARGE, peaks),
     ):
-        found = {"bench": "group", "figure": figure, "value": round(value, 4), "unit": "ratio"}
-        yield found | {"against": f"one PNode: a GPT of {model}, 8 bits", "samples": samples}
+        yield short_figure(name, value, "ratio", f"one PNode: a GPT of {model}, 8 bits", samples=samples)
 
 
 def _train(
     client: Client, model: dict[str, Any], rows: int, microbatches: int, steps: int, peaks: dict[str, int]
 ) -> list[float]:
     """Return the tokens per second of each step after the first. Updates ``peaks``: resident bytes, by the suffix of a process's home."""
-    run = client.train(
-        templates.gpt(**model),
-        random_tokens(model["vocab"], model["context"], 256),
-        steps=steps,
-        batch_size=rows * microbatches,
-        microbatches=microbatches,
-        gradient_bits=8,
-        checkpoint_every=0,
+    run = train_gpt(
+        client, model, steps=steps, batch_size=rows * microbatches, microbatches=microbatches, gradient_bits=8
     )
     speeds = []
     for speed in step_speeds(run, 0):

@@ -1,44 +1,37 @@
 """``dcnr bench head``: peak memory of a tied head with its cross entropy, as written and as rewritten for training.
 
-Run as a script, it is the measured process: it trains one step of the embedding, head and loss of the larger published model, with one
-thread, and prints how far its memory rose above that of weights and optimizer state.
+A child process with one thread trains one step of the embedding, head and loss of the larger published model.
 """
 
 from __future__ import annotations
 
-import sys
+import os
+from collections.abc import Iterator
 from statistics import median
-from typing import Any
 
-import psutil
-
-from dcnr.devtools.bench.measuring import figure, peak_bytes
-from dcnr.roles.compute_child import run_child
+from dcnr.compute.environment import prepare
+from dcnr.devtools.bench.harness import Figure, alternate, figure
+from dcnr.devtools.bench.processes import compute, peak_bytes, resident_bytes
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4
 FORMS = ("written", "run")
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     """Return one figure: the peak memory of the rewritten head relative to the written one."""
-    samples: dict[str, list[int]] = {form: [] for form in FORMS}
     with FORK_SERVERS.hold():
-        for _ in range(rounds):
-            for form in FORMS:
-                samples[form] += run_child(__name__, [form, ROWS, DIM], 1, portable=False)
+        samples = alternate(rounds, FORMS, lambda form, _: compute(train_one_step, form, ROWS, DIM))
     value = median(samples["run"]) / median(samples["written"])
     against = (
         f"a linear and a cost of their own: [{ROWS}, {CONTEXT}, {DIM}] to a vocabulary of {VOCAB}, forward and "
         "backward, peak bytes above weights and optimizer"
     )
-    return [figure("head", "tied_head_memory", value, "ratio", against, samples)]
+    return [figure("tied_head_memory", value, "ratio", against, samples)]
 
 
-def train_one_step(form: str, rows: int, dim: int) -> int:
-    """Train one step and return its peak of additional bytes, weight gradients included."""
-    from dcnr.compute.environment import prepare
-
+def train_one_step(form: str, rows: int, dim: int) -> Iterator[int]:
+    """Train one step and yield how far memory rose above that of weights and optimizer state, weight gradients included."""
     prepare(1)
     import numpy as np
 
@@ -59,14 +52,6 @@ def train_one_step(form: str, rows: int, dim: int) -> int:
         {"tokens": tokens, "targets": tokens},
         rewrites=TRAINING if form == "run" else (),
     )
-    before = psutil.Process().memory_info().rss
+    before = resident_bytes(os.getpid())
     trainer.step()
-    return peak_bytes() - before
-
-
-def main() -> None:
-    sys.stdout.write(f"{train_one_step(sys.argv[1], *map(int, sys.argv[2:]))}\n")
-
-
-if __name__ == "__main__":
-    main()
+    yield peak_bytes() - before

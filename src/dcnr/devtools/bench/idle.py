@@ -10,25 +10,20 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 import psutil
 
-from dcnr.cli.show.output import warn
-from dcnr.devtools.bench.measuring import figure, random_tokens
+from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, train_gpt
 from dcnr.errors import Unavailable
-from dcnr.model import templates
 from dcnr.pnode.limits import BUSY_S
 from dcnr.roles.capabilities import usable_cores
-from dcnr.roles.client import connect
-from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.system import settings
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
@@ -84,7 +79,7 @@ class _Volunteer:
         threading.Event().wait(seconds)
         return (self._sum(lambda process: sum(process.cpu_times()[:4])) - before) / (time.monotonic() - began)
 
-    def resident_bytes(self) -> float:
+    def memory_bytes(self) -> float:
         return self._sum(lambda process: process.memory_info().rss)
 
     def _sum(self, value: Callable[[psutil.Process], float]) -> float:
@@ -122,44 +117,36 @@ def _foreground() -> tuple[float, float]:
     return sum(counts), sum(seconds)
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
+def measure(rounds: int) -> Iterator[Figure]:
     samples: dict[str, list[float]] = {name: [] for name in ("work", "time", "full", "half", "rest", "memory", "stop")}
     threads = max(1, usable_cores() // 2)
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as running:
-        network = running.enter_context(LocalNetwork(Path(name) / "network", 0, 1, community=True))
-        volunteer = running.enter_context(_joined(network.address, Path(name) / "volunteer"))
-        running.enter_context(connect(network.address)).train(
-            templates.gpt(**MODEL),
-            random_tokens(MODEL["vocab"], MODEL["context"], 1024),
-            steps=1_000_000,
-            batch_size=64 * threads,
-            microbatches=16 * threads,
-            gradient_bits=8,
-            checkpoint_every=0,
-        )
-        for turn in range(rounds):
-            warn(f"round {turn + 1} of {rounds}")
+    with Testbed() as bed:
+        network = bed.network(0, community=True)
+        volunteer = bed.enter_context(_joined(network.address, bed.folder / "volunteer"))
+        batch = {"batch_size": 64 * threads, "microbatches": 16 * threads}
+        train_gpt(bed.client(network), MODEL, 1024, steps=1_000_000, gradient_bits=8, **batch)
+        for _ in progress(rounds):
             volunteer.work("50%")
             samples["half"].append(100 * volunteer.cores(SHARE_S) / threads)
             volunteer.work()
             samples["full"].append(100 * volunteer.cores(_SETTLE_S) / threads)
-            working_bytes, beside = volunteer.resident_bytes(), _foreground()
+            working_bytes, beside = volunteer.memory_bytes(), _foreground()
             samples["stop"].append(volunteer.pause())
             for kind, shared, alone in zip(("work", "time"), beside, _foreground(), strict=True):
                 samples[kind].append(100 * (1 - shared / alone))
             samples["rest"].append(100 * volunteer.cores(REST_S))
-            samples["memory"].append(100 * volunteer.resident_bytes() / working_bytes)
+            samples["memory"].append(100 * volunteer.memory_bytes() / working_bytes)
     paused = "the same program beside the paused PNode"
     for kind, title, against, goal in (
-        ("work", "foreground_work_lost", paused, {"at_most": 5}),
-        ("time", "foreground_processor_time_lost", paused, {"at_most": 5}),
-        ("full", "share_without_limit", "the time of its threads", {}),
-        ("half", "share_at_50_percent", "the time of its threads", {}),
-        ("rest", "resting_use", "one core", {"at_most": 0.5}),
-        ("memory", "resting_memory", "its resident memory while it trains", {}),
+        ("work", "foreground_work_lost", paused, 5),
+        ("time", "foreground_processor_time_lost", paused, 5),
+        ("full", "share_without_limit", "the time of its threads", None),
+        ("half", "share_at_50_percent", "the time of its threads", None),
+        ("rest", "resting_use", "one core", 0.5),
+        ("memory", "resting_memory", "its resident memory while it trains", None),
     ):
-        yield figure("idle", title, median(samples[kind]), "%", against, [round(x, 2) for x in samples[kind]], **goal)
+        yield figure(title, median(samples[kind]), "%", against, [round(x, 2) for x in samples[kind]], at_most=goal)
     stops_s = [round(each, 2) for each in samples["stop"]]
-    yield figure("idle", "longest_stop", max(stops_s), "s", "the start of the pause", stops_s, at_most=5)
+    yield figure("longest_stop", max(stops_s), "s", "the start of the pause", stops_s, at_most=5)
     error = max(abs(share - 50) for share in samples["half"])
-    yield figure("idle", "largest_share_error", error, "points", "50 %", None, at_most=5)
+    yield figure("largest_share_error", error, "points", "50 %", None, at_most=5)

@@ -8,20 +8,22 @@ from __future__ import annotations
 import asyncio
 from statistics import median
 from time import perf_counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.errors import Unreachable, UsageError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId
 from dcnr.machine import TensorRef
 from dcnr.protocol.frames import Direction
 from dcnr.protocol.messages import Descriptor, Heartbeat, Message, TensorFrame
-
-if TYPE_CHECKING:
-    from dcnr.transport.grpc.credentials import Security
+from dcnr.runtime.switch import Switch
+from dcnr.runtime.tensors import CountedTable, NumpyBackend
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.server import serve
 
 DELAY_S = 0.05
 TENSOR_S = 10.0
@@ -32,10 +34,8 @@ UTILIZATION_GOAL, WAIT_GOAL_S = 0.9, 1.0
 _UNITS = {"k": 1e3, "M": 1e6, "G": 1e9}
 
 
-def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
+def measure(rounds: int, rate: str = "1M") -> list[Figure]:
     """Return two figures: the bandwidth utilization, and the longest delay of a heartbeat."""
-    from dcnr.runtime.switch import Switch
-
     bits_per_s = parse_rate(rate)
     switch = Switch(bits_per_s / 8, DELAY_S)
     switch.start()
@@ -46,8 +46,8 @@ def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
     against = f"a line of {bits_per_s / 1e6:g} Mbit/s, {1000 * DELAY_S:g} ms each way"
     shares, waits = [share for share, _ in samples], [wait for _, wait in samples]
     return [
-        figure("link", "utilization", median(shares), "ratio", against, shares, at_least=UTILIZATION_GOAL),
-        figure("link", "heartbeat_wait", max(waits), "s", against, waits, at_most=WAIT_GOAL_S),
+        figure("utilization", median(shares), "ratio", against, shares, at_least=UTILIZATION_GOAL),
+        figure("heartbeat_wait", max(waits), "s", against, waits, at_most=WAIT_GOAL_S),
     ]
 
 
@@ -63,9 +63,6 @@ class LinkEnd:
     """One end of the measured link: a link hub, with queues for the tensors and heartbeats that it receives."""
 
     def __init__(self, name: str, http_proxy: str = "", security: Security | None = None) -> None:
-        from dcnr.runtime.tensors import CountedTable, NumpyBackend
-        from dcnr.transport.grpc.links import LinkHub
-
         self.peer = PeerId(name * 32) if security is None else security.peer
         self.table = CountedTable(NumpyBackend())
         self.linked = asyncio.Event()
@@ -89,6 +86,16 @@ class LinkEnd:
             security=security,
         )
 
+    async def dial(self, peer: PeerId, address: str) -> None:
+        self.hub.dial(peer, (address,))
+        async with asyncio.timeout(LIMITS.request_timeout_s):
+            await self.linked.wait()
+
+    def send_tensor(self, peer: PeerId, value: Any) -> None:
+        handle = self.table.put(value)
+        self.hub.send(peer, _frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))
+        self.table.release(handle)
+
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
         self.linked.set()
 
@@ -107,14 +114,10 @@ class LinkEnd:
 
 
 async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tuple[float, float]]:
-    from dcnr.transport.grpc.server import serve
-
     sender, receiver = LinkEnd("a", http_proxy), LinkEnd("b")
     server = await serve("127.0.0.1:0", receiver.hub, None, None)
     try:
-        sender.hub.dial(receiver.peer, (server.address,))
-        async with asyncio.timeout(LIMITS.request_timeout_s):
-            await sender.linked.wait()
+        await sender.dial(receiver.peer, server.address)
         value = np.zeros(int(bits_per_s / 8 * TENSOR_S), np.uint8)
         return [await _round(sender, receiver, value, bits_per_s) for _ in range(rounds)]
     finally:
@@ -125,9 +128,7 @@ async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tupl
 async def _round(sender: LinkEnd, receiver: LinkEnd, value: Any, bits_per_s: float) -> tuple[float, float]:
     """Send one tensor. Returns the bandwidth utilization, and the longest delay of a heartbeat in seconds."""
     begun = perf_counter()
-    handle = sender.table.put(value)
-    sender.hub.send(receiver.peer, frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))
-    sender.table.release(handle)
+    sender.send_tensor(receiver.peer, value)
     arriving = asyncio.create_task(receiver.tensors.get())
     longest_s = 0.0
     while not arriving.done():
@@ -145,7 +146,7 @@ async def _round(sender: LinkEnd, receiver: LinkEnd, value: Any, bits_per_s: flo
     return 8 * value.nbytes / bits_per_s / (perf_counter() - begun), longest_s
 
 
-def frame(tensor: TensorRef) -> TensorFrame:
+def _frame(tensor: TensorRef) -> TensorFrame:
     return TensorFrame(
         session=SessionId("bench"),
         edge=0,

@@ -6,8 +6,8 @@ The communities are simulated, so the figures do not depend on this machine.
 from __future__ import annotations
 
 from statistics import median, quantiles
-from typing import Any
 
+from dcnr.devtools.bench.harness import Figure, short_figure
 from dcnr.devtools.sim.membership import SimulatedCommunity
 
 SIZES_S = {100: 7200.0, 1000: 900.0, 10_000: 120.0}
@@ -20,12 +20,12 @@ NOTICED_S = 30.0
 MEDIAN_GOAL_S, BYTES_GOAL = 15.0, 4000.0
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     """Return the failure detection times, false positives and gossip traffic for each community size."""
     return [line for size in SIZES_S for line in _figures(size, rounds)]
 
 
-def _figures(size: int, rounds: int) -> list[dict[str, Any]]:
+def _figures(size: int, rounds: int) -> list[Figure]:
     delays_s: list[float] = []
     mistakes: list[float] = []
     bytes_per_s: list[float] = []
@@ -46,16 +46,13 @@ def _figures(size: int, rounds: int) -> list[dict[str, Any]]:
         f"{size} simulated peers, {ORCHESTRATORS} of them orchestrators; {CHURN_PER_HOUR:.0%} of the PNodes replaced in an hour, "
         f"{LOSS:.0%} of the messages lost, {SLOW:.0%} of the PNodes slow"
     )
-
-    def line(name: str, value: float, unit: str, **more: Any) -> dict[str, Any]:
-        return {"bench": "membership", "figure": name, "value": value, "unit": unit, "against": against, **more}
-
-    median_s, most, samples = median(delays_s), max(bytes_per_s), [round(delay, 2) for delay in delays_s[:1000]]
-    holds = median_s <= MEDIAN_GOAL_S
+    samples = [round(delay, 2) for delay in delays_s[:1000]]
     return [
-        line("detection_median", round(median_s, 2), "s", goal=MEDIAN_GOAL_S, holds=holds, samples=samples),
-        line("detection_p99", round(quantiles(delays_s, n=100)[98], 2), "s"),
-        line("false_positives", round(sum(mistakes) / rounds, 5), "per node-hour", samples=mistakes),
-        line("sent_mean", round(sum(bytes_per_s) / len(bytes_per_s)), "bytes/s"),
-        line("sent_most", round(most), "bytes/s", goal=BYTES_GOAL, holds=most <= BYTES_GOAL),
+        short_figure(
+            "detection_median", median(delays_s), "s", against, digits=2, at_most=MEDIAN_GOAL_S, samples=samples
+        ),
+        short_figure("detection_p99", quantiles(delays_s, n=100)[98], "s", against, digits=2),
+        short_figure("false_positives", sum(mistakes) / rounds, "per node-hour", against, digits=5, samples=mistakes),
+        short_figure("sent_mean", sum(bytes_per_s) / len(bytes_per_s), "bytes/s", against, digits=None),
+        short_figure("sent_most", max(bytes_per_s), "bytes/s", against, digits=None, at_most=BYTES_GOAL),
     ]

@@ -1,24 +1,23 @@
 """``dcnr bench people``: the time of a review and of freezing a dataset with 10,000 and with 100,000 submissions.
 
-Each size has a real orchestrator on a store in a folder, and the two take turns. All submissions but the newest are approved, each with a
+Each size has a real orchestrator on a store in a folder, and the two alternate. All submissions but the newest are approved, each with a
 log entry of its own for the submission and for its review. Freezing uses the tokenizer and the chat template of SmolLM2-135M-Instruct.
 """
 
 from __future__ import annotations
 
 import asyncio
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
-from typing import Any
 
 from dcnr.client import community_data, fitting, numbering
 from dcnr.client.connect import AsyncClient
 from dcnr.client.ports import ReadOptions
-from dcnr.devtools.bench.measuring import figure, peak_bytes
+from dcnr.devtools.bench.harness import Figure, Testbed, figure
+from dcnr.devtools.bench.processes import peak_bytes
 from dcnr.errors import Unavailable
 from dcnr.model.graph import json_bytes
 from dcnr.people.examples import RatedExample
@@ -27,7 +26,6 @@ from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
 from dcnr.roles.client import TOOLKIT, connect, connect_async
 from dcnr.roles.pretrained import pretrained
-from dcnr.runtime.supervisor import LocalNetwork
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIZES = (10_000, 100_000)
@@ -94,9 +92,9 @@ async def _round(address: str) -> dict[str, float]:
         return {"review": await _review(client), "freezing": await _freeze(client)}
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder, ExitStack() as stack:
-        networks = [stack.enter_context(LocalNetwork(Path(folder) / str(size), 0)) for size in SIZES]
+def measure(rounds: int) -> Iterator[Figure]:
+    with Testbed() as bed:
+        networks = [bed.network(0, name=str(size)) for size in SIZES]
         for size, network in zip(SIZES, networks, strict=True):
             with connect(network.address) as client:
                 client.add_release(pretrained(MODEL), "base")
@@ -107,9 +105,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
     against = f"{SIZES[0]:,} submissions"
     for name in ("review", "freezing"):
         seconds = [[one[name] for one in pair] for pair in results]
-        ratio = median(large / small for small, large in seconds)
-        yield figure(
-            "people", f"time of {name} with {SIZES[1]:,} submissions", ratio, "ratio", against, seconds, at_most=GOAL
-        )
-    yield figure("people", "replay of the log after a start", replays[1], "s", None, replays)
-    yield figure("people", "peak memory of the orchestrator", memory[1], "MiB", None, memory)
+        value = median(large / small for small, large in seconds)
+        yield figure(f"time of {name} with {SIZES[1]:,} submissions", value, "ratio", against, seconds, at_most=GOAL)
+    yield figure("replay of the log after a start", replays[1], "s", None, replays)
+    yield figure("peak memory of the orchestrator", memory[1], "MiB", None, memory)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from statistics import median
 from time import perf_counter
-from typing import Any
 
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.errors import ComputeError
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
@@ -21,7 +20,7 @@ MEMORY_BYTES = 1 << 20
 GOAL_S = 10.0
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     """Return one figure: the median time of the placement search."""
     problem = a_problem()
     samples = []
@@ -33,7 +32,7 @@ def measure(rounds: int) -> list[dict[str, Any]]:
             raise ComputeError(f"nothing was placed: {answer}")
     value = median(samples)
     against = f"{VNODES} VNodes in a chain, {PNODES} PNodes of {MEMORY_BYTES >> 10} KiB and of 7 speeds"
-    return [figure("placement", "placement_seconds", value, "s", against, samples, goal=GOAL_S, holds=value < GOAL_S)]
+    return [figure("placement_seconds", value, "s", against, samples, below=GOAL_S)]
 
 
 def a_problem() -> Problem:

@@ -1,23 +1,20 @@
 """``dcnr bench portable``: compares the speed of the portable kernels with torch's own.
 
-As the main module it is a measured process, one for each kind of kernels. It trains a small language model with one thread and
-answers each line on its standard input with the seconds of one step. The two alternate, so that other load affects both.
-Finally the process with portable kernels trains a second model and prints the hash of its state, which people compare
-between machines.
+Two child processes, one for each kind of kernels, alternately train a step of a small language model with one thread. Finally the one with
+portable kernels trains a second model, and the hash of its state lets people compare machines.
 """
 
 from __future__ import annotations
 
 import hashlib
-import subprocess
-import sys
 import time
-from contextlib import ExitStack
-from statistics import median
+from collections.abc import Iterator
 from typing import Any
 
-from dcnr.devtools.bench.measuring import figure, random_tokens
-from dcnr.errors import ComputeError
+from dcnr.compute.environment import prepare
+from dcnr.devtools.bench.harness import Figure, Testbed, alternate, random_tokens, ratio
+from dcnr.devtools.bench.processes import replies
+from dcnr.model import templates
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 512, "heads": 8, "vocab": 8192, "context": 256}
 ROWS, MICROBATCHES = 4, 2
@@ -27,59 +24,26 @@ KERNELS = ("default", "portable")
 COMPARED: dict[str, Any] = {"layers": 3, "dim": 192, "heads": 6, "vocab": 512, "context": 64}
 """Shape of the GPT that is trained with portable kernels and hashed, so that people can compare its bits between machines."""
 COMPARED_STEPS = 20
-_HASH = "hash"
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     """Return one figure: the speed of the portable kernels relative to torch's, with the hash of the trained state."""
-    samples: dict[str, list[float]] = {kernels: [] for kernels in KERNELS}
-    with ExitStack() as running:
-        processes = {
-            kernels: running.enter_context(
-                subprocess.Popen(
-                    [sys.executable, "-P", "-m", __name__, kernels],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    text=True,
-                )
-            )
-            for kernels in KERNELS
-        }
-        for process in processes.values():
-            running.callback(process.kill)
-        # The first step of each process includes page faults.
-        for turn in range(1 + rounds * STEPS):
-            for kernels, process in processes.items():
-                seconds = float(_answer(process, ""))
-                if turn:
-                    samples[kernels].append(seconds)
-        trained = _answer(processes["portable"], _HASH)
-    value = median(samples["default"]) / median(samples["portable"])
+    with Testbed() as bed:
+        children = {kernels: bed.child(_train, kernels == "portable") for kernels in KERNELS}
+        seconds = alternate(1 + rounds * STEPS, KERNELS, lambda kernels, _: [children[kernels].ask()])
+        trained = children["portable"].ask(compare=True)
     against = (
         f"torch's own kernels: steps of {MODEL['layers']} layers of width {MODEL['dim']}, {ROWS} rows of "
         f"{MODEL['context']} tokens in {MICROBATCHES} microbatches, one thread"
     )
-    raw = {f"{kernels}_s": seconds for kernels, seconds in samples.items()}
-    return [figure("portable", "portable_speed", value, "ratio", against, raw, trained_state_sha256=trained)]
+    # The first step of each process includes page faults.
+    samples = {f"{kernels}_s": seconds[kernels][1:] for kernels in KERNELS}
+    return [ratio("portable_speed", samples, against, trained_state_sha256=trained)]
 
 
-def _answer(process: subprocess.Popen[str], request: str) -> str:
-    assert process.stdin is not None
-    assert process.stdout is not None
-    process.stdin.write(f"{request}\n")
-    process.stdin.flush()
-    line = process.stdout.readline()
-    if not line:
-        raise ComputeError("a measured process ended early; its error is above")
-    return line.strip()
-
-
-def main(kernels: str) -> None:
-    from dcnr.compute.environment import prepare
-
-    prepare(1, portable=kernels == "portable")
-
-    from dcnr.model import templates
+def _train(portable: bool) -> Iterator[float | str]:
+    """In a child process: reply to each request with the seconds of one step, or with the hash of the model that is compared."""
+    prepare(1, portable=portable)
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import Recipe
 
@@ -88,19 +52,16 @@ def main(kernels: str) -> None:
         Recipe(steps=1 << 20, batch_size=ROWS, microbatches=MICROBATCHES),
         random_tokens(MODEL["vocab"], MODEL["context"], ROWS),
     )
-    for request in sys.stdin:
-        if request.strip() == _HASH:
-            sys.stdout.write(f"{_trained_state_sha256()}\n")
-        else:
-            begun = time.perf_counter()
-            trainer.step()
-            sys.stdout.write(f"{time.perf_counter() - begun}\n")
-        sys.stdout.flush()
+
+    def step_s() -> float:
+        begun = time.perf_counter()
+        trainer.step()
+        return time.perf_counter() - begun
+
+    return replies(lambda compare=False: _trained_state_sha256() if compare else step_s())
 
 
 def _trained_state_sha256() -> str:
-
-    from dcnr.model import templates
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import PORTABLE, AdamW, Recipe
 
@@ -114,7 +75,3 @@ def _trained_state_sha256() -> str:
     for _, state in sorted(trainer.state_objects().items()):
         digest.update(state)
     return digest.hexdigest()
-
-
-if __name__ == "__main__":
-    main(sys.argv[1])

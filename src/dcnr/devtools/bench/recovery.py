@@ -12,20 +12,19 @@ import math
 import os
 import queue
 import secrets
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, field
-from pathlib import Path
+from itertools import pairwise
 from statistics import median
 from typing import Any
 
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
-from dcnr.devtools.bench.measuring import figure, random_tokens
+from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, progress, random_tokens, ratio
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -127,33 +126,22 @@ class PNodeLoss:
     phases_ms: dict[str, float] = field(default_factory=dict)
 
 
-def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterator[Figure]:
     """Yield figures as they become known. ``full``: ten minutes of training with kills instead of one and a half. ``store``:
     used instead of a new folder. The data of the sessions stays there."""
-    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
-    from dcnr.roles.client import connect
-
     samples = max(SAMPLES, rounds)
-    with (
-        tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name,
-        LocalNetwork(Path(name), PNODES, 1, orchestrators=ORCHESTRATORS, store=store) as local,
-        connect(local.address) as net,
-    ):
+    with Testbed() as bed:
+        local = bed.network(PNODES, orchestrators=ORCHESTRATORS, store=store)
+        net = bed.client(local)
         model, heavy = templates.preset(PRESET), templates.gpt(**HEAVY)
         follower = SessionFollower(start(net, model, steps=10**6))
-        losses = []
-        for number in range(samples):
-            warn(f"kill {number + 1} of {samples} of a PNode")
-            losses.append(kill_pnode(local, follower, OFFSETS[number % len(OFFSETS)]))
-        yield from regains(losses)
-        deaths = []
-        for number in range(samples):
-            warn(f"kill {number + 1} of {samples} of the session's orchestrator")
-            deaths.append(kill_owner(local, follower))
-        yield succession(deaths)
+        kills = progress(samples, "kill {} of a PNode")
+        yield from regains([kill_pnode(local, follower, OFFSETS[number % len(OFFSETS)]) for number in kills])
+        kills = progress(samples, "kill {} of the session's orchestrator")
+        yield succession([kill_owner(local, follower) for _ in kills])
         follower.run.stop()
         yield throughput(net, local, model, FULL_S if full else BRIEF_S)
-        yield from checkpoints(net, heavy, store or str(Path(name) / "bare"), samples)
+        yield from checkpoints(net, heavy, store or str(bed.folder / "bare"), samples)
         yield slowdown(net, model, rounds)
 
 
@@ -161,13 +149,9 @@ def start(
     net: Client, model: Graph, *, steps: int, checkpoint_every: int = CHECKPOINT_EVERY, batch: int = BATCH
 ) -> Run:
     (context,) = model.definition().inputs[0].shape
+    data = random_tokens(256, context, ROWS)
     return net.train(
-        model,
-        random_tokens(256, context, ROWS),
-        steps=steps,
-        batch_size=batch,
-        microbatches=MICROBATCHES,
-        checkpoint_every=checkpoint_every,
+        model, data, steps=steps, batch_size=batch, microbatches=MICROBATCHES, checkpoint_every=checkpoint_every
     )
 
 
@@ -190,7 +174,7 @@ def kill_pnode(local: LocalNetwork, follower: SessionFollower, offset: int) -> P
             isinstance(event, StepDone) and len(follower.done_at) > STEADY and event.step % CHECKPOINT_EVERY == offset
         )
     )
-    step_s = median(after - before for before, after in steady(follower.done_at))
+    step_s = median(after - before for before, after in pairwise(follower.done_at[-STEADY - 1 :]))
     steps_after_commit = follower.step - follower.committed
     victim = busiest(local, follower.run)
     phases: dict[str, float] = {}
@@ -215,12 +199,7 @@ def kill_pnode(local: LocalNetwork, follower: SessionFollower, offset: int) -> P
     )
 
 
-def steady(times: Sequence[float]) -> list[tuple[float, float]]:
-    """Return the last :data:`STEADY` pairs of consecutive times."""
-    return list(zip(times[-STEADY - 1 :], times[-STEADY:], strict=False))
-
-
-def regains(losses: Sequence[PNodeLoss]) -> Iterator[dict[str, Any]]:
+def regains(losses: Sequence[PNodeLoss]) -> Iterator[Figure]:
     step_s = median(loss.step_s for loss in losses)
     value, goal = median(loss.regain_s for loss in losses), REGAIN_GOAL_S + REGAIN_GOAL_STEPS * step_s
     parts = [
@@ -232,18 +211,16 @@ def regains(losses: Sequence[PNodeLoss]) -> Iterator[dict[str, Any]]:
         }
         for loss in losses
     ]
-    yield line(
-        "regain_s", value, "s",
-        against=f"{REGAIN_GOAL_S:g} s and {REGAIN_GOAL_STEPS:g} of the undisturbed steps of {step_s:.3f} s before each kill; "
-        f"a commit every {CHECKPOINT_EVERY} steps",
-        goal=goal, holds=value <= goal, samples={"losses": parts},
-    )  # fmt: skip
+    against = (
+        f"{REGAIN_GOAL_S:g} s and {REGAIN_GOAL_STEPS:g} of the undisturbed steps of {step_s:.3f} s before each kill; "
+        f"a commit every {CHECKPOINT_EVERY} steps"
+    )
+    yield figure("regain_s", value, "s", against, {"losses": parts}, goal=round(goal, 4), holds=value <= goal)
     lost = [PNODES * loss.idle_s for loss in losses]
-    yield line(
-        "lost_pnode_seconds", median(lost), "s",
-        against=f"{PNODES} PNodes, from the last step before the kill to the first one after it, less one undisturbed step",
-        samples={"network": [round(value, 3) for value in lost]},
-    )  # fmt: skip
+    against = (
+        f"{PNODES} PNodes, from the last step before the kill to the first one after it, less one undisturbed step"
+    )
+    yield figure("lost_pnode_seconds", median(lost), "s", against, {"network": [round(value, 3) for value in lost]})
 
 
 # --- loss of an orchestrator-------------------------------------------------------------------------------
@@ -276,20 +253,18 @@ def kill_owner(local: LocalNetwork, follower: SessionFollower) -> tuple[float, i
     return at - killed_at, withdrawn(owner(local, follower.run)[1][len(before) :], done)
 
 
-def succession(deaths: Sequence[tuple[float, int]]) -> dict[str, Any]:
+def succession(deaths: Sequence[tuple[float, int]]) -> Figure:
     value, steps = median(s for s, _ in deaths), max(count for _, count in deaths)
     samples = {"seconds": [round(s, 3) for s, _ in deaths], "steps_withdrawn": [count for _, count in deaths]}
-    return line(
-        "succession_s", value, "s",
-        against=f"SIGKILL of the owner, one of {ORCHESTRATORS} orchestrators, until a new step; no step withdrawn",
-        goal=SUCCESSION_GOAL_S, holds=value <= SUCCESSION_GOAL_S and steps == 0, samples=samples,
-    )  # fmt: skip
+    against = f"SIGKILL of the owner, one of {ORCHESTRATORS} orchestrators, until a new step; no step withdrawn"
+    holds = value <= SUCCESSION_GOAL_S and steps == 0
+    return figure("succession_s", value, "s", against, samples, goal=SUCCESSION_GOAL_S, holds=holds)
 
 
 # --- speed with kills --------------------------------------------------------------------------------------
 
 
-def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> dict[str, Any]:
+def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> Figure:
     """Compare the throughput of the same session without and with kills. Killed PNodes are restarted as by `dcnr up`."""
     speeds: dict[str, list[float]] = {}
     for name in ("undisturbed", "killed"):
@@ -299,12 +274,8 @@ def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> 
         speeds[name] = under_kills(local, follower, for_s, kills=name == "killed")
         follower.run.stop()
     value = sum(speeds["killed"]) / sum(speeds["undisturbed"])
-    return line(
-        "throughput_under_kills", value, "ratio",
-        against=f"{for_s:g} s without a kill; a PNode is killed every {KILL_EVERY_S:g} s. Samples: tokens per second, by "
-        f"{KILL_EVERY_S:g} s",
-        goal=THROUGHPUT_GOAL, holds=value >= THROUGHPUT_GOAL, samples=speeds,
-    )  # fmt: skip
+    against = f"{for_s:g} s without a kill; a PNode is killed every {KILL_EVERY_S:g} s. Samples: tokens per second, by {KILL_EVERY_S:g} s"
+    return figure("throughput_under_kills", value, "ratio", against, speeds, at_least=THROUGHPUT_GOAL)
 
 
 def under_kills(local: LocalNetwork, follower: SessionFollower, for_s: float, *, kills: bool) -> list[float]:
@@ -334,12 +305,11 @@ def under_kills(local: LocalNetwork, follower: SessionFollower, for_s: float, *,
 # --- checkpoints -------------------------------------------------------------------------------------------
 
 
-def checkpoints(net: Client, model: Graph, store: str, samples: int) -> Iterator[dict[str, Any]]:
+def checkpoints(net: Client, model: Graph, store: str, samples: int) -> Iterator[Figure]:
     """Compare the last checkpoint of short sessions, during which nothing trains, with plain writes of the same bytes to a store."""
-    parameters = sum(math.prod(p.shape) for v in analyse(model.definition()).vnodes.values() for p in v.parameters)
+    parameters = analyse(model.definition()).parameter_count
     times, puts, sizes = [], [], []
-    for number in range(samples):
-        warn(f"checkpoint {number + 1} of {samples}")
+    for _ in progress(samples, "checkpoint {}"):
         run = start(net, model, steps=2, checkpoint_every=0, batch=MICROBATCHES)
         done_at = math.nan
         for event in run:
@@ -350,19 +320,16 @@ def checkpoints(net: Client, model: Graph, store: str, samples: int) -> Iterator
         states = {str(vnode): state.size_bytes for vnode, state in run.manifest(run.files()).states.items()}
         sizes.append(sum(states.values()))
         puts.append(asyncio.run(put(store, states)))
-    value = median(times) / median(puts)
-    yield line(
-        "checkpoint_of_bare_put", value, "ratio",
-        against="the same bytes put into a store of the same kind at once, durably. Samples: seconds from the step's end to "
-        "the commit; seconds of the put",
-        goal=CHECKPOINT_GOAL, holds=value <= CHECKPOINT_GOAL, samples={"network": times, "baseline": puts},
-    )  # fmt: skip
+    against = (
+        "the same bytes put into a store of the same kind at once, durably. Samples: seconds from the step's end to "
+        "the commit; seconds of the put"
+    )
+    yield ratio("checkpoint_of_bare_put", {"network": times, "baseline": puts}, against, at_most=CHECKPOINT_GOAL)
     # AdamW keeps two moments for every parameter.
-    yield line(
-        "checkpoint_bytes", median(sizes) / (12 * parameters), "ratio",
-        against=f"float32 weights and AdamW's two moments of {parameters / 1e6:.1f} M parameters, {12 * parameters:,} bytes",
-        samples={"network": sizes},
-    )  # fmt: skip
+    against = (
+        f"float32 weights and AdamW's two moments of {parameters / 1e6:.1f} M parameters, {12 * parameters:,} bytes"
+    )
+    yield figure("checkpoint_bytes", median(sizes) / (12 * parameters), "ratio", against, {"network": sizes})
 
 
 async def put(url: str, sizes: Mapping[str, int]) -> float:
@@ -377,29 +344,22 @@ async def put(url: str, sizes: Mapping[str, int]) -> float:
     return taken
 
 
-def slowdown(net: Client, model: Graph, rounds: int) -> dict[str, Any]:
+def slowdown(net: Client, model: Graph, rounds: int) -> Figure:
     """Measure the slowdown by checkpoints, alternating the same steps with and without them."""
-    seconds: dict[int, list[float]] = {CHECKPOINT_EVERY: [], 0: []}
-    for turn in range(rounds):
-        for every, taken in seconds.items():
-            warn(f"round {turn + 1} of {rounds}: {f'a checkpoint every {every} steps' if every else 'no checkpoints'}")
-            follower = SessionFollower(start(net, model, steps=10**6, checkpoint_every=every))
-            first, last = (follower.until(reached(step)) for step in (DROPPED, DROPPED + SLOWDOWN_STEPS))
-            taken.append(last - first)
-            follower.run.stop()
-    value = 1.0 - median(seconds[0]) / median(seconds[CHECKPOINT_EVERY])
-    return line(
-        "slowdown_by_checkpoints", value, "ratio",
-        against=f"{SLOWDOWN_STEPS} steps without checkpoints; with one every {CHECKPOINT_EVERY}. Samples: seconds",
-        goal=SLOWDOWN_GOAL, holds=value <= SLOWDOWN_GOAL,
-        samples={"network": seconds[CHECKPOINT_EVERY], "baseline": seconds[0]},
-    )  # fmt: skip
+    labels = {"network": f"a checkpoint every {CHECKPOINT_EVERY} steps", "baseline": "no checkpoints"}
+
+    def train(side: str, _round: int) -> list[float]:
+        every = CHECKPOINT_EVERY if side == "network" else 0
+        follower = SessionFollower(start(net, model, steps=10**6, checkpoint_every=every))
+        first, last = (follower.until(reached(step)) for step in (DROPPED, DROPPED + SLOWDOWN_STEPS))
+        follower.run.stop()
+        return [last - first]
+
+    seconds = alternate(rounds, labels, train, labels.__getitem__)
+    value = 1.0 - median(seconds["baseline"]) / median(seconds["network"])
+    against = f"{SLOWDOWN_STEPS} steps without checkpoints; with one every {CHECKPOINT_EVERY}. Samples: seconds"
+    return figure("slowdown_by_checkpoints", value, "ratio", against, seconds, at_most=SLOWDOWN_GOAL)
 
 
 def reached(step: int) -> Callable[[SessionEvent], bool]:
     return lambda event: isinstance(event, StepDone) and event.step >= step
-
-
-def line(name: str, value: float, unit: str, *, goal: float | None = None, **more: Any) -> dict[str, Any]:
-    rounded = None if goal is None else round(goal, 4)
-    return figure("recovery", name, value, unit, goal=rounded, **more)

@@ -7,11 +7,8 @@ turn. The first steps of every session are ignored, because processes load and m
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -19,7 +16,7 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.data.text import python_corpus
 from dcnr.devtools.bench import scale_simulated
-from dcnr.devtools.bench.measuring import figure, step_speeds
+from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, step_speeds
 from dcnr.errors import NoCapacity
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -27,7 +24,6 @@ from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.planning.candidates import as_candidate
 from dcnr.planning.forecast import placement_problem
-from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.runtime.switch import Switch
 from dcnr.session.recipe import AdamW, Constant, Recipe
@@ -62,12 +58,14 @@ class _SlowNetwork(LocalNetwork):
         super().start()
 
 
-def measure(rounds: int, pnodes: int | None = None) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, pnodes: int | None = None) -> Iterator[Figure]:
     """Yield the scaling figures. With ``pnodes``, only simulate, up to that many PNodes; with 0, only run real ones."""
     if not pnodes:
-        with _networks(LocalNetwork) as clients:
+        with Testbed() as bed:
+            clients = _networks(bed, LocalNetwork)
             yield _compare("two_pnodes_of_one", clients, MODEL, MICROBATCHES, (DROPPED, MEASURED), rounds)
-        with _networks(_SlowNetwork) as clients:
+        with Testbed() as bed:
+            clients = _networks(bed, _SlowNetwork)
             microbatches, gain = _planned(clients[2])
             steps = LINE_DROPPED, LINE_MEASURED
             line = _compare("two_pnodes_on_lines_of_one", clients, LINE_MODEL, microbatches, steps, rounds)
@@ -78,14 +76,8 @@ def measure(rounds: int, pnodes: int | None = None) -> Iterator[dict[str, Any]]:
     yield from scale_simulated.measure(rounds, SIMULATED_MOST if pnodes is None else pnodes)
 
 
-@contextmanager
-def _networks(two: type[LocalNetwork]) -> Iterator[Clients]:
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as running:
-        clients = {}
-        for count, kind in ((1, LocalNetwork), (2, two)):
-            local = running.enter_context(kind(Path(name) / str(count), count, 1))
-            clients[count] = running.enter_context(connect(local.address))
-        yield clients
+def _networks(bed: Testbed, two: type[LocalNetwork]) -> Clients:
+    return {1: bed.client(bed.network(1)), 2: bed.client(bed.enter_context(two(bed.folder / "two", 2)))}
 
 
 def _planned(client: Client) -> tuple[int, float]:
@@ -108,38 +100,31 @@ def _planned(client: Client) -> tuple[int, float]:
 
 def _compare(
     name: str, clients: Clients, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], rounds: int
-) -> dict[str, Any]:
+) -> Figure:
     """Return the figure of two PNodes' speed relative to one. ``steps``: the numbers of warm-up and measured steps."""
     warn("preparing the text")
     datasets = {
         count: client.add_data(python_corpus(), name="python", tokenizer=f"bpe:{model['vocab']}")
         for count, client in clients.items()
     }
-    tokens_per_s: dict[int, list[float]] = {count: [] for count in clients}
-    for turn in range(rounds):
-        for count, client in clients.items():
-            warn(f"round {turn + 1} of {rounds}: {count} PNode{'s' * (count > 1)}")
-            tokens_per_s[count] += _train(client, datasets[count], model, microbatches, steps, turn)
+
+    def train(count: int, seed: int) -> list[float]:
+        run = clients[count].train(
+            templates.gpt(**model),
+            datasets[count],
+            steps=sum(steps),
+            batch_size=ROWS * microbatches,
+            microbatches=microbatches,
+            optimizer=AdamW(),
+            schedule=Constant(),
+            gradient_bits=GRADIENT_BITS,
+            checkpoint_every=0,
+            seed=seed,
+        )
+        return [round(speed, 1) for speed in step_speeds(run, steps[0])]
+
+    tokens_per_s = alternate(rounds, clients, train, lambda count: f"{count} PNode{'s' * (count > 1)}")
     value = median(tokens_per_s[2]) / median(tokens_per_s[1])
     against = f"one PNode: steps of {ROWS * microbatches} rows of {model['context']} tokens in {microbatches} microbatches, {GRADIENT_BITS} bits"
     raw = {f"pnodes_{count}": samples for count, samples in tokens_per_s.items()}
-    return figure("scale", name, value, "ratio", against, raw, goal=GOAL, holds=value > GOAL)
-
-
-def _train(
-    client: Client, dataset: str, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], seed: int
-) -> list[float]:
-    """Train one session, and return the tokens per second of each step after the warm-up."""
-    run = client.train(
-        templates.gpt(**model),
-        dataset,
-        steps=sum(steps),
-        batch_size=ROWS * microbatches,
-        microbatches=microbatches,
-        optimizer=AdamW(),
-        schedule=Constant(),
-        gradient_bits=GRADIENT_BITS,
-        checkpoint_every=0,
-        seed=seed,
-    )
-    return [round(speed, 1) for speed in step_speeds(run, steps[0])]
+    return figure(name, value, "ratio", against, raw, above=GOAL)

@@ -4,14 +4,13 @@
 from __future__ import annotations
 
 import json
-import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 from dcnr.devtools.bench import scale_simulated as scenario
+from dcnr.devtools.bench.harness import Figure, Testbed
 from dcnr.devtools.bench.scale_simulated import TRUSTED_EVERY
 from dcnr.devtools.sim.scale import ScaleSetting
 from dcnr.errors import UsageError
@@ -42,7 +41,7 @@ BATCHES = {1024: (1400.0, 6), 32: (300.0, 24)}
 STEPS_MOST_PNODES = 2
 
 
-def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, pnodes: int = PNODES) -> Iterator[Figure]:
     """Yield the figures of 100 PNodes, or of ``pnodes`` if these are fewer. A thousand PNodes are simulated only once, without audits, and
     have the base model already."""
     if pnodes < TRUSTED_EVERY:
@@ -64,9 +63,9 @@ def measure(rounds: int, pnodes: int = PNODES) -> Iterator[dict[str, Any]]:
 
 
 def _definition() -> Definition:
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
-        Path(folder, "config.json").write_text(json.dumps(CONFIG))
-        return read_definition(Path(folder), context=CONTEXT)
+    with Testbed() as bed:
+        (bed.folder / "config.json").write_text(json.dumps(CONFIG))
+        return read_definition(bed.folder, context=CONTEXT)
 
 
 def setting(definition: Definition, count: int, batch: int, trusted_every: int) -> ScaleSetting:
@@ -81,26 +80,17 @@ def setting(definition: Definition, count: int, batch: int, trusted_every: int) 
     )
 
 
-def _figures(chosen: ScaleSetting, steps: int, rounds: int, goal: float | None) -> Iterator[dict[str, Any]]:
+def _figures(chosen: ScaleSetting, steps: int, rounds: int, goal: float | None) -> Iterator[Figure]:
     count, tokens, every = len(chosen.gflops), chosen.recipe.batch_size * CONTEXT, chosen.trusted_every
     results = scenario.simulate(chosen, steps, rounds)
     value, against = scenario.tokens_per_s(results), scenario.described(chosen)
     name = f"lora_{count}_{tokens}" + "_audited" * bool(every)
-    figure = scenario.figure_of(name, value, "tokens/s", against, results)
-    if every:
-        figure["against"] += f", {1 / every:.0%} of them trusted, the others new at the start"
-        figure["audits_per_step"] = round(fmean(each.audits for each in results) / steps, 1)
-    else:
-        figure["planned"] = round(tokens / scenario.planned_step(chosen).step_s, 1)
+    figure = scenario.speed_figure(name, chosen, results, steps, against)
     yield figure | ({} if goal is None else {"goal": goal, "holds": value >= goal})
     if not every and not chosen.base_cached and chosen.recipe.batch_size == max(BATCHES):
         base_bytes = 2 * analyse(chosen.definition).parameter_count
         copies = max(each.founder_bytes for each in results) / base_bytes
         against = f"a base model of {base_bytes / 1e9:.2f} GB, {against}"
-        yield scenario.figure_of(f"founder_upload_{count}", copies, "copies", against) | {
-            "goal": 2,
-            "holds": copies <= 2,
-        }
-        yield scenario.figure_of(
-            f"base_{count}", fmean(each.base_s for each in results), "s", f"until all have {against}"
-        )
+        yield scenario.figure_of(f"founder_upload_{count}", copies, "copies", against, at_most=2)
+        base_s = fmean(each.base_s for each in results)
+        yield scenario.figure_of(f"base_{count}", base_s, "s", f"until all have {against}")

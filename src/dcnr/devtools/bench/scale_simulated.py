@@ -7,10 +7,11 @@ import gc
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from statistics import fmean, harmonic_mean
 from typing import Any
 
-from dcnr.cli.show.output import warn
+from dcnr.devtools.bench.harness import Figure, progress, short_figure
 from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.cost_model import SUM, UPDATE
 from dcnr.devtools.sim.scale import ScaleResult, ScaleSetting, ScaleWorld
@@ -41,9 +42,10 @@ TRUSTED_EVERY = 5
 PLAN_SHARE = 0.8
 """Share of the speed that ``dcnr plan`` predicts which a mixed session is to reach without audits."""
 GROWTH_GOAL, CORES_GOAL, BYTES_TOLERANCE = 8.0, 1.0, 0.1
+figure_of = partial(short_figure, digits=3)
 
 
-def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, most: int) -> Iterator[Figure]:
     """Yield the figures of simulations with up to ``most`` PNodes. A thousand PNodes are simulated only once."""
     speeds = {}
     for count, steps in STEPS.items():
@@ -60,22 +62,19 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
         batch = BATCH * few // many
         value = speeds[many] / tokens_per_s(results := simulate(homes(few, batch), STEPS[few], rounds))
         against = f"{few} PNodes with {batch} rows a step, where {many} have {BATCH}"
-        yield figure_of("growth", value, "ratio", against, results) | {
-            "goal": GROWTH_GOAL,
-            "holds": value >= GROWTH_GOAL,
-        }
+        yield figure_of("growth", value, "ratio", against, **_details(results), at_least=GROWTH_GOAL)
         yield from fleet_figures(f"fleet_{many}", homes(many, BATCH), STEPS[many], rounds)
     few, many = LOCAL_PNODES
     if many <= most:
         slow, fast = (simulate(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
         against = f"{few} simulated PNodes of {LOCAL_GFLOPS:g} GFLOP/s at 1 Gbit/s, {LOCAL_BATCH} rows a step"
-        yield figure_of("eight_pnodes_of_two", tokens_per_s(fast) / tokens_per_s(slow), "ratio", against, fast)
+        value = tokens_per_s(fast) / tokens_per_s(slow)
+        yield figure_of("eight_pnodes_of_two", value, "ratio", against, **_details(fast))
 
 
-def fleet_figures(name: str, setting: ScaleSetting, steps: int, rounds: int) -> Iterator[dict[str, Any]]:
+def fleet_figures(name: str, setting: ScaleSetting, steps: int, rounds: int) -> Iterator[Figure]:
     """Yield the speed of a setting on the machines of :mod:`dcnr.devtools.sim.fleet`: exact and mixed, without audits and, in one
     round, with them."""
-    tokens = setting.recipe.batch_size * setting.context
     for trusted_every in (0, TRUSTED_EVERY):
         for exact in ("best", MIXED):
             recipe = replace(setting.recipe, exact=exact)
@@ -83,12 +82,7 @@ def fleet_figures(name: str, setting: ScaleSetting, steps: int, rounds: int) -> 
             results = simulate(chosen, steps, 1 if trusted_every else rounds)
             against = f"{described(chosen)}: 70 % x86 of four types, 20 % ARM, 10 % GPUs"
             label = f"{name}_{'mixed' if recipe.mixed else 'exact'}" + "_audited" * bool(trusted_every)
-            figure = figure_of(label, tokens_per_s(results), "tokens/s", against, results)
-            if trusted_every:
-                figure["against"] += f"; {1 / trusted_every:.0%} of them trusted, the others new at the start"
-                figure["audits_per_step"] = round(fmean(each.audits for each in results) / steps, 1)
-            else:
-                figure["planned"] = round(tokens / planned_step(chosen).step_s, 1)
+            figure = speed_figure(label, chosen, results, steps, against)
             if recipe.mixed and not trusted_every:
                 goal = round(PLAN_SHARE * figure["planned"], 1)
                 figure |= {"goal": goal, "holds": figure["value"] >= goal}
@@ -124,8 +118,7 @@ def _setting(
 
 def simulate(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]:
     results = []
-    for seed in range(rounds):
-        warn(f"round {seed + 1} of {rounds}: simulating {len(setting.gflops)} PNodes")
+    for seed in progress(rounds, f"round {{}}: simulating {len(setting.gflops)} PNodes"):
         # Garbage collection across all simulated processes would count as time of the orchestrator.
         gc.disable()
         try:
@@ -153,22 +146,28 @@ def described(setting: ScaleSetting) -> str:
     return f"{len(setting.gflops)} simulated PNodes on home lines, {tokens} tokens a step"
 
 
-def _speed(setting: ScaleSetting, results: Sequence[ScaleResult]) -> dict[str, Any]:
-    count, planned, delay, value = (
-        len(setting.gflops),
-        planned_step(setting),
-        setting.recipe.delay,
-        tokens_per_s(results),
-    )
-    figure = figure_of(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", described(setting), results)
+def speed_figure(name: str, setting: ScaleSetting, results: Sequence[ScaleResult], steps: int, against: str) -> Figure:
+    """Return the figure of a setting's tokens per second: with its audits per step if it has any, and otherwise with the planned speed."""
+    figure = figure_of(name, tokens_per_s(results), "tokens/s", against, **_details(results))
+    if setting.trusted_every:
+        figure["against"] += "; " if setting.mixed_fleet else ", "
+        figure["against"] += f"{1 / setting.trusted_every:.0%} of them trusted, the others new at the start"
+        return figure | {"audits_per_step": round(fmean(each.audits for each in results) / steps, 1)}
+    planned = planned_step(setting)
+    step_s = planned.delayed_s if setting.recipe.delay else planned.step_s
+    return figure | {"planned": round(setting.recipe.batch_size * setting.context / step_s, 1)}
+
+
+def _speed(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Figure:
+    count, delay = len(setting.gflops), setting.recipe.delay
+    figure = speed_figure(f"speed_{count}" + "_with_delay" * delay, setting, results, STEPS[count], described(setting))
     if delay:
         del figure["phases_s"]  # They overlap.
-    tokens, goal = setting.recipe.batch_size * setting.context, TOKENS_GOALS[delay]
-    figure["planned"] = round(tokens / (planned.delayed_s if delay else planned.step_s), 1)
-    return figure | ({"goal": goal, "holds": value >= goal} if count == GROWN[1] else {})
+    goal = TOKENS_GOALS[delay]
+    return figure | ({"goal": goal, "holds": tokens_per_s(results) >= goal} if count == GROWN[1] else {})
 
 
-def _figures(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Iterator[dict[str, Any]]:
+def _figures(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Iterator[Figure]:
     count, planned, against = len(setting.gflops), planned_step(setting), described(setting)
     yield _speed(setting, results)
     if count > 1:
@@ -176,21 +175,17 @@ def _figures(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Iterator[
         sent = {kind: round(fmean(each.sent_bytes.get(kind, 0.0) for each in results)) for kind in kinds}
         value: float = sent.get(SUM, 0) + sent.get(UPDATE, 0)
         holds = abs(value / planned.sent_bytes - 1) <= BYTES_TOLERANCE
-        figure = figure_of(
-            f"sent_{count}", value, "bytes", f"`dcnr plan`: sums and updates per PNode and step, {against}"
-        )
-        yield figure | {"goal": planned.sent_bytes, "holds": holds, "samples": sent}
+        about = f"`dcnr plan`: sums and updates per PNode and step, {against}"
+        yield figure_of(f"sent_{count}", value, "bytes", about, goal=planned.sent_bytes, holds=holds, samples=sent)
     if count >= GROWN[1]:
         value = fmean(each.orchestrator_cores for each in results)
-        figure = figure_of(f"orchestrator_{count}", value, "cores", f"its state machine alone, {against}")
-        yield figure | {"goal": CORES_GOAL, "holds": value < CORES_GOAL}
+        about = f"its state machine alone, {against}"
+        yield figure_of(f"orchestrator_{count}", value, "cores", about, below=CORES_GOAL)
 
 
-def figure_of(name: str, value: float, unit: str, against: str, results: Sequence[ScaleResult] = ()) -> dict[str, Any]:
-    figure = {"bench": "scale", "figure": name, "value": round(value, 3), "unit": unit, "against": against}
-    if not results:
-        return figure
-    return figure | {
+def _details(results: Sequence[ScaleResult]) -> dict[str, Any]:
+    """Return the keys with which a figure describes its simulated sessions."""
+    return {
         "phases_s": {name: round(fmean(each.phases_s[name] for each in results), 1) for name in results[0].phases_s},
         "start_s": round(fmean(each.start_s for each in results), 1),
         "lost": sum(each.lost for each in results),

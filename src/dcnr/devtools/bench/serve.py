@@ -1,41 +1,35 @@
 """``dcnr bench serve``: prefill and decode speed, compared with llama.cpp and ``transformers``.
 
-Run as a script, it is the measured process. The engines take turns in it with two threads each, so that other load affects them alike.
+The engines alternate in one child process with two threads each, so that other load affects them alike.
 ``serve_quality`` compares their results, and ``serve_load`` and ``serve_latency`` have further figures that need a network.
 """
 
 from __future__ import annotations
 
 import importlib.util
-import json
 import random
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
-from pathlib import Path
-from statistics import median
-from typing import Any, Final
+from typing import Final
 
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import variables
 from dcnr.devtools.bench import serve_latency, serve_llama_cpp, serve_load, serve_quality
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, ratio
+from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.inference_memory import kv_capacity
-from dcnr.roles.compute_child import run_child
 from dcnr.roles.serving import chosen_backend
 
 THREADS: Final = 2
 STEPS: Final[Mapping[int, int]] = {1: 32, 4: 16, 16: 8}
-"""Timed decode steps in a turn, by the number of concurrent sequences."""
+"""Timed decode steps in a round, by the number of concurrent sequences."""
 ENOUGH_S: Final = 10.0
 """Seconds after which a speed measurement without a goal is not repeated again, because long runs vary less than short ones."""
 SETTLING_S: Final = 0.25
-"""Pause before each turn: the threads of llama.cpp and torch spin for a while after theirs."""
+"""Pause before each engine runs: the threads of llama.cpp and torch spin for a while after their work."""
 WARM_UP: Final = 16
 """Length of the warm-up prompt, which is not timed because it includes page faults."""
 NETWORK, QUALITY = "network", "quality"
@@ -46,7 +40,7 @@ MODELS: Final[Mapping[str, tuple[tuple[int, ...], tuple[str, ...]]]] = {
     "smollm2-360m": ((256, 2048), (GATEWAY, LLAMA_CPP, TRANSFORMERS)),
     "smollm2-1.7b": ((256,), (LLAMA_CPP,)),
 }
-"""Each model's prompt lengths, and the engines that take turns with DCNR's int8 decoder. The last one runs only if it is asked for."""
+"""Each model's prompt lengths, and the engines that alternate with DCNR's int8 decoder. The last one runs only if it is asked for."""
 GOALS: Final[Mapping[tuple[str, int, str, str], Mapping[int, float]]] = {
     ("gpt2", 256, OWN, TRANSFORMERS): {1: 1.8, 4: 2.5},
     **{(f"smollm2-{size}", 256, OWN, LLAMA_CPP): {0: 2.0, 1: 2.2, 4: 3.3, 16: 3.0} for size in ("135m", "360m")},
@@ -56,7 +50,7 @@ GOALS: Final[Mapping[tuple[str, int, str, str], Mapping[int, float]]] = {
 concurrent sequences; 0 = prefill."""
 
 
-def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[dict[str, Any]]:
+def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[Figure]:
     """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, :data:`NETWORK` or
     :data:`QUALITY`. ``requests``: instead, send that many requests to a small model, and then measure failover."""
     if requests is not None:
@@ -78,10 +72,10 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
                 yield from serve_quality.measure(name, model, serve_quality.manual(model), THREADS)
         else:
             warn(f"loading {part} in each engine")
-            yield from run_child(__name__, [part, rounds], THREADS, portable=False, kernels=variables(THREADS))
+            yield from compute(_run_model, part, rounds, threads=THREADS, kernels=variables(THREADS))
 
 
-def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[dict[str, Any]]:
+def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[Figure]:
     """Yield the speed of each of DCNR's engines relative to each baseline. ``speeds``: tokens per second of each engine, by round."""
     what = f"{count}_answers" if count else "prompt"
     for engine in [name for name in (OWN, GATEWAY, FP16) if name in speeds]:
@@ -89,17 +83,17 @@ def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[
             if baseline == engine and len(speeds) > 1:
                 continue
             goal = GOALS.get((model, context, engine, baseline), {}).get(count)
-            value = median(own / other for own, other in zip(speeds[engine], speeds[baseline], strict=True))
+            value = paired_ratio(speeds[engine], speeds[baseline])
             against = f"tokens per second of {baseline} on the same {THREADS} cores"
             raw = {name: [round(speed, 2) for speed in speeds[name]] for name in (engine, baseline)}
             name = f"{model}_{context}_{what}" + f"_{engine}" * (engine != OWN)
-            yield figure("serve", name, value, "ratio", against, raw, at_least=goal)
+            yield figure(name, value, "ratio", against, raw, at_least=goal)
 
 
-def turns(
+def speeds_of(
     model: str, engines: Mapping[str, Engine], contexts: Sequence[int], rounds: int, vocabulary: int
 ) -> Iterator[tuple[int, int, dict[str, list[float]]]]:
-    """Yield prompt length, concurrent sequences (0 = prefill) and the tokens per second of all engines, which take turns. Decoding
+    """Yield prompt length, concurrent sequences (0 = prefill) and the tokens per second of all engines, which alternate. Decoding
     continues the prompt of the last prefill round."""
     draw = random.Random(0)
     text = draw.choices(range(vocabulary), k=min(WARM_UP, *contexts))
@@ -131,51 +125,38 @@ def _speed(engine: Engine, text: list[int], count: int) -> float:
     return len(text) / (time.perf_counter() - started)
 
 
-def run(
-    name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[str], rounds: int
-) -> Iterator[dict[str, Any]]:
+def run(name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[str], rounds: int) -> Iterator[Figure]:
     """Yield the figures of one model, and a line for each of the ``others`` engines that is not installed."""
     backend, slots, longest = chosen_backend("int8", THREADS), max(STEPS), kv_capacity(max(contexts) + 64)
     if backend.target is None:
         raise Unavailable(f"the native kernels are not used: {backend.fallback}")
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dcnr-bench-")))
+    with Testbed() as bed:
         network = serve_load.serving(model.pretrained, 1, THREADS, gateway=True)
         makers: dict[str, tuple[Callable[[], Engine], tuple[str, ...]]] = {
-            GATEWAY: (lambda: GatewayEngine(stack.enter_context(network)), ("starlette",)),
-            FP16: (lambda: DcnrEngine(model, FP16, backend, slots, longest, folder / FP16), ()),
+            GATEWAY: (lambda: GatewayEngine(bed.enter_context(network)), ("starlette",)),
+            FP16: (lambda: DcnrEngine(model, FP16, backend, slots, longest, bed.folder / FP16), ()),
             LLAMA_CPP: (
                 lambda: serve_llama_cpp.LlamaCppEngine(model, longest, slots, THREADS),
                 serve_llama_cpp.PACKAGES,
             ),
             TRANSFORMERS: (lambda: TransformersEngine(model.config, THREADS), ("transformers",)),
         }
-        own = DcnrEngine(model, "int8", backend, slots, longest, folder / OWN)
+        own = DcnrEngine(model, "int8", backend, slots, longest, bed.folder / OWN)
         engines: dict[str, Engine] = {OWN: own}
         for other in others:
             make, packages = makers[other]
             if all(map(importlib.util.find_spec, packages)):
                 engines[other] = make()
             else:
-                yield {"bench": "serve", "model": name, "left_out": f"{other}: pip install {' '.join(packages)}"}
-        for context, count, speeds in turns(name, engines, contexts, rounds, model.spec.vocab):
+                yield {"model": name, "left_out": f"{other}: pip install {' '.join(packages)}"}
+        for context, count, speeds in speeds_of(name, engines, contexts, rounds, model.spec.vocab):
             yield from figures(name, context, count, speeds)
             if count == 1:
                 used = [round(speed * own.token_bytes(context)) for speed in speeds[OWN]]
                 most = [round(read_bandwidth(own.token_bytes(context), backend)) for _ in used]
                 against = f"bytes per second of a loop that only reads, with kernels for {backend.target.cpu}"
-                samples = {OWN: used, "reading": most}
-                yield figure(
-                    "serve", f"{name}_{context}_bandwidth", median(used) / median(most), "ratio", against, samples
-                )
+                yield ratio(f"{name}_{context}_bandwidth", {OWN: used, "reading": most}, against)
 
 
-def main() -> None:
-    name, rounds = sys.argv[1:]
-    for line in run(name, open_model(name), *MODELS[name], int(rounds)):
-        sys.stdout.write(json.dumps(line) + "\n")
-        sys.stdout.flush()
-
-
-if __name__ == "__main__":
-    main()
+def _run_model(name: str, rounds: int) -> Iterator[Figure]:
+    return run(name, open_model(name), *MODELS[name], rounds)

@@ -8,11 +8,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing
 from statistics import median
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from dcnr.cli.show.output import warn
+from dcnr.client.inference import Answers
 from dcnr.config import LIMITS
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, figure, paired_ratio, progress
 from dcnr.devtools.bench.serve_load import NAME, PROMPT, complete, connected, loaded, serving
 from dcnr.errors import ComputeError
 from dcnr.model import templates
@@ -21,11 +22,9 @@ from dcnr.model.builder import Graph
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
+from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
-
-if TYPE_CHECKING:
-    from dcnr.client.inference import Answers
 
 THREADS: Final = 2
 """Number of threads with which the PNode trains."""
@@ -47,9 +46,9 @@ def divisible() -> Graph:
     return templates.gpt(layers=6, dim=128, heads=2, vocab=300, context=128)
 
 
-def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[str, Sequence[float]]) -> dict[str, Any]:
+def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[str, Sequence[float]]) -> Figure:
     raw = {key: [round(sample, 4) for sample in values] for key, values in samples.items()}
-    return figure("serve", name, value, unit, against, raw)
+    return figure(name, value, unit, against, raw)
 
 
 async def _token_s(answers: Answers, tokens: int) -> float:
@@ -66,18 +65,18 @@ async def _token_s(answers: Answers, tokens: int) -> float:
 
 def times(
     served: Graph, training: Graph, rounds: int, tokens: int = TOKENS, threads: int = THREADS
-) -> Iterator[dict[str, Any]]:
+) -> Iterator[Figure]:
     """Measure the time to first token of ``served``, and its decode speed while the same PNode trains another model."""
     warn("the time to the first token")
     with serving(served, 1, threads, gateway=True) as local:
         yield from _first_tokens(local, rounds)
         speeds = asyncio.run(_beside_training(local, training, rounds, tokens))
-        value = median(own / other for own, other in zip(speeds["training"], speeds["idle"], strict=True))
+        value = paired_ratio(speeds["training"], speeds["idle"])
         against = f"tokens per second of one answer while its PNode does not train with {threads} threads"
         yield _figure("answer_beside_training", value, "ratio", against, speeds)
 
 
-def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
+def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[Figure]:
     draw = random.Random(0)
     with connected(local) as connection:
 
@@ -86,7 +85,7 @@ def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
             complete(connection, prompt=prompt, max_tokens=1)
             return time.perf_counter() - begun
 
-        def first_token(name: str, about: str, values: list[float]) -> dict[str, Any]:
+        def first_token(name: str, about: str, values: list[float]) -> Figure:
             against = f"from the request to the gateway until its response, {about}"
             return _figure(f"first_token_{name}", median(values), "s", against, {"seconds": values})
 
@@ -100,14 +99,11 @@ def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
 
 async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, tokens: int) -> dict[str, list[float]]:
     """Measure the tokens per second of a completion, alternately without and with a running session."""
-    from dcnr.roles.client import connect_async
-
     text = local.home / "text.txt"
     text.write_text("".join(f"The number {number} follows {number - 1}.\n" for number in range(2000)))
     speeds: dict[str, list[float]] = {"idle": [], "training": []}
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
-        for number in range(rounds):
-            warn(f"request {number + 1} of {rounds} during training")
+        for number in progress(rounds, "request {} during training"):
             speeds["idle"].append(1 / await _token_s(answers, tokens))
             run = await net.train(graph, str(text), steps=1_000_000, checkpoint_every=0, seed=number)
             async with aclosing(run.events()) as events:
@@ -124,7 +120,7 @@ async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, token
 # --- a split model -----------------------------------------------------------------------------------------
 
 
-def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[dict[str, Any]]:
+def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[Figure]:
     """Measure the latency per token that each pipeline stage adds. All networks stay up, and serve requests in turn."""
     warn(f"a model on {', '.join(map(str, STAGES))} PNodes")
     with ExitStack() as stack:
@@ -151,8 +147,6 @@ def _memory(graph: Graph, stages: int) -> int | None:
 
 
 async def _token_ms(networks: Mapping[int, LocalNetwork], rounds: int, tokens: int) -> dict[int, list[float]]:
-    from dcnr.roles.client import connect_async
-
     async with AsyncExitStack() as stack:
         clients = {}
         for stages, local in networks.items():

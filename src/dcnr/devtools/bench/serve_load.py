@@ -8,25 +8,25 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
-import os
 import re
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, closing, contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import numpy as np
 import psutil
 
 from dcnr.cli.show.output import warn
+from dcnr.client.connect import AsyncClient
+from dcnr.client.inference import Answers
+from dcnr.client.ports import Pretrained
 from dcnr.config import LIMITS
 from dcnr.data.text.tokenizer import byte_tokenizer
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model import templates
@@ -34,13 +34,9 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import Definition
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.roles.client import connect, connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session import state_format
-
-if TYPE_CHECKING:
-    from dcnr.client.connect import AsyncClient
-    from dcnr.client.inference import Answers
-    from dcnr.client.ports import Pretrained
 
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
@@ -99,14 +95,9 @@ def serving(
     served: Graph | Pretrained, pnodes: int, threads: int = 1, *, gateway: bool = False, memory_bytes: int | None = None
 ) -> Iterator[LocalNetwork]:
     """Start a local network that has the model as the release :data:`NAME`. A graph gets random weights."""
-    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
-    from dcnr.roles.client import connect
-
     options = ("--listen", "127.0.0.1:0") if gateway else ()
-    with (
-        tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name,
-        LocalNetwork(Path(name), pnodes, threads, gateway=options, memory_bytes=memory_bytes) as local,
-    ):
+    with Testbed() as bed:
+        local = bed.network(pnodes, threads, gateway=options, memory_bytes=memory_bytes)
         with connect(local.address) as net:
             net.add_release(model(served) if isinstance(served, Graph) else served, NAME)
         yield local
@@ -135,28 +126,24 @@ def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
 # --- the loss of a PNode -----------------------------------------------------------------------------------
 
 
-def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
+def pauses(graph: Graph, rounds: int) -> Iterator[Figure]:
     """Measure the failover pause: kill the replica that is decoding a response while a second replica is ready."""
     with serving(graph, 2) as local:
         pauses_s = asyncio.run(_pauses(local, rounds))
     value = sorted(pauses_s)[len(pauses_s) // 2]
     against = f"an answer of {BEFORE_KILL} tokens goes on at another PNode that has loaded the model"
     raw = [round(pause, 3) for pause in pauses_s]
-    yield figure(
-        "serve", "pause_after_a_kill", round(value, 3), "s", against, raw, goal=PAUSE_GOAL_S, holds=value < PAUSE_GOAL_S
-    )
+    yield figure("pause_after_a_kill", value, "s", against, raw, digits=3, below=PAUSE_GOAL_S)
 
 
 async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
-    from dcnr.roles.client import connect_async
-
     pauses_s: list[float] = []
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
         while len(pauses_s) < rounds:
             warn(f"kill {len(pauses_s) + 1} of {rounds} of a replica")
-            for place, child in enumerate(local.pnodes):
+            for number, child in enumerate(local.pnodes):
                 if not child.running:
-                    await asyncio.to_thread(local.start_pnode, place)
+                    await asyncio.to_thread(local.start_pnode, number)
             await _load_twice(net, answers)
             pauses_s += await _pause(local, answers, len(pauses_s))
     return pauses_s
@@ -207,7 +194,7 @@ async def _pause(local: LocalNetwork, answers: Answers, seed: int) -> list[float
 # --- many streams ------------------------------------------------------------------------------------------
 
 
-def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> Iterator[dict[str, Any]]:
+def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> Iterator[Figure]:
     """Open ``count`` streams at the gateway before the first one is read, and count those that do not arrive whole."""
     warn(f"{count} streams at once")
     with serving(graph, 2, gateway=True) as local, ExitStack() as stack:
@@ -223,7 +210,7 @@ def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> 
         f"{count} streams of {tokens} tokens through a gateway in {took_s:.0f} s, of which {most} were open at once"
     )
     holds = not errors and most >= count
-    yield figure("serve", "streams_with_an_error", len(errors), "streams", against, errors, goal=0, holds=holds)
+    yield figure("streams_with_an_error", len(errors), "streams", against, errors, goal=0, holds=holds)
 
 
 def stream(local: LocalNetwork, **fields: Any) -> str:
@@ -277,7 +264,7 @@ def stream_failure(status: int, body: str) -> str:
 # --- memory ------------------------------------------------------------------------------------------------
 
 
-def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
+def growth(graph: Graph, count: int) -> Iterator[Figure]:
     """Send ``count`` requests to the gateway, and compare the processes' memory after a tenth of them with that at the end."""
     with serving(graph, 1, gateway=True) as local:
         begun_at = time.monotonic()
@@ -286,11 +273,8 @@ def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
         with ThreadPoolExecutor(CONCURRENCY) as pool:
             for part in range(1, SAMPLES + 1):
                 until = count * part // SAMPLES
-                list(
-                    pool.map(
-                        _ask, [local] * CONCURRENCY, [range(done + n, until, CONCURRENCY) for n in range(CONCURRENCY)]
-                    )
-                )
+                shares = [range(done + n, until, CONCURRENCY) for n in range(CONCURRENCY)]
+                list(pool.map(_ask, [local] * CONCURRENCY, shares))
                 done = until
                 samples.append(_memory(local))
                 warn(f"{done} of {count} requests")
@@ -301,10 +285,7 @@ def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
         f"{count} requests in {took_s:.0f} s: growth of the process that grows most, since the first tenth of them"
     )
     raw = {name: [sample[name] for sample in samples] for name in grown}
-    holds = value <= GROWTH_GOAL_BYTES
-    yield figure(
-        "serve", "memory_per_request", round(value), "bytes", against, raw, goal=GROWTH_GOAL_BYTES, holds=holds
-    )
+    yield figure("memory_per_request", value, "bytes", against, raw, digits=None, at_most=GROWTH_GOAL_BYTES)
 
 
 def _ask(local: LocalNetwork, numbers: Sequence[int]) -> None:

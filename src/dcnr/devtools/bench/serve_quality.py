@@ -16,7 +16,7 @@ import numpy as np
 from dcnr.cli.show.output import warn
 from dcnr.data.text import load_tokenizer
 from dcnr.devtools.bench import serve_llama_cpp
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.inference.decoder import Decoder
 from dcnr.roles.serving import chosen_backend
@@ -34,7 +34,7 @@ def manual(model: BenchModel) -> list[list[int]]:
     return [tokens[first : first + LENGTH + 1] for first in range(0, len(tokens), len(tokens) // TEXTS)][:TEXTS]
 
 
-def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: int) -> Iterator[dict[str, Any]]:
+def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: int) -> Iterator[Figure]:
     """Yields each engine's KL divergence from float32, and the relative change of its perplexity."""
     decoders = {
         precision: Decoder(
@@ -60,24 +60,12 @@ def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: i
     against = f"float32, on {len(texts)} texts of {len(texts[0]) - 1} tokens"
     for engine in [engine for engine in losses if engine != "float32"]:
         goal = float(np.mean(divergences["llama.cpp"])) if engine == "int8" and baseline else None
-        line = figure(
-            "serve",
-            f"{name}_{engine}_kl",
-            1000 * float(np.mean(divergences[engine])),
-            "millinats",
-            against,
-            divergences[engine],
-        )
+        kl = 1000 * float(np.mean(divergences[engine]))
+        line = figure(f"{name}_{engine}_kl", kl, "millinats", against, divergences[engine])
         yield line | ({} if goal is None else {"goal": round(1000 * goal, 4), "holds": line["value"] <= 1000 * goal})
         change = float(np.expm1(np.mean(losses[engine]) - np.mean(losses["float32"])))
-        line = figure(
-            "serve",
-            f"{name}_{engine}_perplexity",
-            1 + change,
-            "ratio",
-            against,
-            {n: losses[n] for n in (engine, "float32")},
-        )
+        samples = {one: losses[one] for one in (engine, "float32")}
+        line = figure(f"{name}_{engine}_perplexity", 1 + change, "ratio", against, samples)
         yield line | (
             {"goal": 1 + PERPLEXITY_GOAL, "holds": abs(change) <= PERPLEXITY_GOAL} if engine == "int8" else {}
         )

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
-from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.harness import Figure, figure
 from dcnr.devtools.bench.serve_load import NAME, connected, serving
 from dcnr.devtools.bench.serve_models import open_model
 from dcnr.errors import ComputeError
@@ -57,7 +57,7 @@ def _constrained(schema: dict[str, Any]) -> dict[str, Any]:
     return {"response_format": {"type": "json_schema", "json_schema": {"name": "people", "schema": schema}}}
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
+def measure(rounds: int) -> Iterator[Figure]:
     """Yields the tokens per second with a schema relative to those without, and the delays of a model's first schema and of a new one."""
     with serving(open_model(MODEL).pretrained, 1, gateway=True) as local:
         free_s = min(_seconds(local, 1, max_tokens=1) for _ in range(3))
@@ -65,13 +65,13 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
             _seconds(local, 1, max_tokens=1, **_constrained(SCHEMA | {"maxItems": 99 + number})) - free_s
             for number in range(1 + rounds)
         )
-        yield figure("structured", "first_schema_delay", first_s, "s", "no schema", [first_s])
-        yield figure("structured", "new_schema_delay", statistics.median(new_s), "s", "no schema", new_s)
+        yield figure("first_schema_delay", first_s, "s", "no schema", [first_s])
+        yield figure("new_schema_delay", statistics.median(new_s), "s", "no schema", new_s)
         _seconds(local, 1, **_constrained(SCHEMA))
         for streams in STREAMS:
             for name, sampling in SAMPLING.items():
                 sides = {"ignore_eos": True}, _constrained(SCHEMA)
                 pairs = [[_seconds(local, streams, **sampling, **side) for side in sides] for _ in range(rounds)]
-                ratio = statistics.median(free / constrained for free, constrained in pairs)
+                value = statistics.median(free / constrained for free, constrained in pairs)
                 speeds = [[streams * TOKENS / seconds for seconds in pair] for pair in pairs]
-                yield figure("structured", f"{name}_{streams}_streams", ratio, "x", "no schema", speeds, at_least=GOAL)
+                yield figure(f"{name}_{streams}_streams", value, "x", "no schema", speeds, at_least=GOAL)

@@ -1,8 +1,8 @@
 """``dcnr bench tls``: what encryption costs: the throughput of a link, the speed of training, and the time to join.
 
 The ends of the link are two processes, and so are those of the baseline, a gRPC stream over TLS that sends a tensor of the
-same size in the same chunks, and keeps them until all are there. As the main module it is the second one. Training runs on two
-networks of one orchestrator and two PNodes each, one with TLS and one without, in turns.
+same size in the same chunks, and keeps them until all are there. Training runs on two
+networks of one orchestrator and two PNodes each, one with TLS and one without, which alternate.
 """
 
 from __future__ import annotations
@@ -10,28 +10,32 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import subprocess
 import sys
-import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from statistics import median
 from time import perf_counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import grpc
+import numpy as np
 
 from dcnr.cli.show.output import say
+from dcnr.client.blocking import Client, Run
 from dcnr.compute import environment
 from dcnr.config import LIMITS
-from dcnr.devtools.bench.measuring import figure, random_tokens
-from dcnr.model import templates
-from dcnr.roles.client import connect
-from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
-
-if TYPE_CHECKING:
-    from dcnr.client.blocking import Client, Run
-    from dcnr.devtools.bench.link import LinkEnd
+from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, short_figure, steps_done, train_gpt
+from dcnr.devtools.bench.link import LinkEnd
+from dcnr.membership.identity import peer_of
+from dcnr.protocol.messages import Heartbeat
+from dcnr.roles.joining import open_community, record_of
+from dcnr.runtime.keys import open_certificate, open_key
+from dcnr.system.charter_files import open_envelope, seal
+from dcnr.transport.grpc import transport
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.server import serve
+from dcnr.trust.charter import Charter, id_of
 
 ENDS = ("near", "far")
 TENSOR_BYTES = 64 << 20
@@ -47,7 +51,7 @@ THROUGHPUT_GOAL = 0.9
 JOIN_GOAL_S = 60.0
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     environment.keep_freed_memory()  # As PNodes do.
     pairs = _throughputs(TRANSFERS * rounds)
     shares = [link / bare for link, bare in pairs]
@@ -55,20 +59,12 @@ def measure(rounds: int) -> list[dict[str, Any]]:
     joins = [_join() for _ in range(rounds)]
     rates = [{"link_bytes_per_s": link, "stream_bytes_per_s": bare} for link, bare in pairs]
     against = "a gRPC stream over TLS"
-    join_goal = {"goal": JOIN_GOAL_S, "holds": max(joins) <= JOIN_GOAL_S}
+    steps = [{"tls_steps_per_s": tls, "plain_steps_per_s": plain} for tls, plain in zip(*speeds, strict=True)]
+    join_goal: dict[str, Any] = {"goal": JOIN_GOAL_S, "holds": max(joins) <= JOIN_GOAL_S}
     return [
-        figure("tls", "link_throughput", median(shares), "ratio", against, rates, at_least=THROUGHPUT_GOAL),
-        {
-            "bench": "tls",
-            "figure": "training_speed",
-            "value": round(median(tls / plain for tls, plain in speeds), 4),
-            "unit": "ratio",
-            "against": "the same network without TLS",
-            "samples": [{"tls_steps_per_s": tls, "plain_steps_per_s": plain} for tls, plain in speeds],
-        },
-        figure(
-            "tls", "join_to_first_task", round(median(joins), 2), "s", "the start of the command", joins, **join_goal
-        ),
+        figure("link_throughput", median(shares), "ratio", against, rates, at_least=THROUGHPUT_GOAL),
+        short_figure("training_speed", paired_ratio(*speeds), "ratio", "the same network without TLS", samples=steps),
+        figure("join_to_first_task", median(joins), "s", "the start of the command", joins, digits=2, **join_goal),
     ]
 
 
@@ -76,21 +72,14 @@ def measure(rounds: int) -> list[dict[str, Any]]:
 
 
 def _throughputs(rounds: int) -> list[tuple[float, float]]:
-    """Bytes per second of a link and of the bare stream, in turns."""
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
-        _found_community(Path(name))
-        command = [sys.executable, "-P", "-m", __name__, name]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as far:
-            assert far.stdin is not None
-            assert far.stdout is not None
-            try:
-                link_at, stream_at = json.loads(far.stdout.readline())
-                return asyncio.run(_in_turns(rounds, Path(name), link_at, stream_at))
-            finally:
-                far.stdin.close()  # This ends the process.
+    """Bytes per second of a link and of the bare stream, measured alternately."""
+    with Testbed() as bed:
+        _found_community(bed.folder)
+        link_at, stream_at = bed.child(_receive, bed.folder).receive()
+        return asyncio.run(_transfers(rounds, bed.folder, link_at, stream_at))
 
 
-async def _in_turns(rounds: int, folder: Path, link_at: str, stream_at: str) -> list[tuple[float, float]]:
+async def _transfers(rounds: int, folder: Path, link_at: str, stream_at: str) -> list[tuple[float, float]]:
     async with _link(folder, link_at) as link, _stream(folder, stream_at) as stream:
         await link()  # The first transfer estimates the bandwidth.
         await stream()
@@ -99,10 +88,6 @@ async def _in_turns(rounds: int, folder: Path, link_at: str, stream_at: str) -> 
 
 def _found_community(folder: Path) -> None:
     """Write the keys and the charter of a community of the two processes."""
-    from dcnr.runtime.keys import open_key
-    from dcnr.system.charter_files import seal
-    from dcnr.trust.charter import Charter
-
     keys = [open_key(folder / name) for name in ENDS]
     names = tuple(key.key.hex() for key in keys)
     charter = Charter(
@@ -114,14 +99,6 @@ def _found_community(folder: Path) -> None:
 
 def _end(folder: Path, name: str) -> LinkEnd:
     """Create one of the two ends of the link, as a member of the community."""
-    from dcnr.devtools.bench.link import LinkEnd
-    from dcnr.membership.identity import peer_of
-    from dcnr.roles.joining import open_community
-    from dcnr.runtime.keys import open_certificate, open_key
-    from dcnr.system.charter_files import open_envelope
-    from dcnr.transport.grpc.credentials import Security
-    from dcnr.trust.charter import id_of
-
     envelope, key = (folder / "charter").read_bytes(), open_key(folder / name)
     security = Security(
         signer=key,
@@ -140,29 +117,18 @@ def _content() -> bytes:
 @asynccontextmanager
 async def _link(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaitable[float]]]:
     """Yield a function that sends tensors over a DCNR link and returns bytes per second."""
-    import numpy as np
-
-    from dcnr.devtools.bench.link import frame
-    from dcnr.machine import TensorRef
-    from dcnr.membership.identity import peer_of
-    from dcnr.runtime.keys import open_key
-
     near, far = _end(folder, ENDS[0]), peer_of(open_key(folder / ENDS[1]).key)
     value = np.frombuffer(_content(), np.uint8)
 
     async def work() -> float:
         begun = perf_counter()
         for _ in range(TENSORS):
-            handle = near.table.put(value)
-            near.hub.send(far, frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))
-            near.table.release(handle)
+            near.send_tensor(far, value)
         await near.heartbeats.get()
         return TENSORS * TENSOR_BYTES / (perf_counter() - begun)
 
     try:
-        near.hub.dial(far, (address,))
-        async with asyncio.timeout(LIMITS.request_timeout_s):
-            await near.linked.wait()
+        await near.dial(far, address)
         yield work
     finally:
         await near.hub.stop()
@@ -171,11 +137,6 @@ async def _link(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaita
 @asynccontextmanager
 async def _stream(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaitable[float]]]:
     """Yield a function that sends the same bytes over a bare gRPC stream and returns bytes per second."""
-    import grpc
-
-    from dcnr.runtime.keys import open_certificate
-    from dcnr.transport.grpc import transport
-
     known = grpc.ssl_channel_credentials(root_certificates=open_certificate(folder / "stream.pem").chain)
     channel = transport.open_channel(address, LIMITS, LIMITS.control_bytes, credentials=known)
     tensor = memoryview(_content())
@@ -196,16 +157,13 @@ async def _stream(folder: Path, address: str) -> AsyncIterator[Callable[[], Awai
         await channel.close()
 
 
-async def _far_end(folder: Path) -> None:
-    """Run the receiving process, until its standard input ends."""
-    import grpc
+def _receive(folder: str) -> None:
+    environment.keep_freed_memory()
+    asyncio.run(_far_end(Path(folder)))
 
-    from dcnr.membership.identity import peer_of
-    from dcnr.protocol.messages import Heartbeat
-    from dcnr.roles.joining import record_of
-    from dcnr.runtime.keys import open_certificate, open_key
-    from dcnr.transport.grpc import transport
-    from dcnr.transport.grpc.server import serve
+
+async def _far_end(folder: Path) -> None:
+    """In a child process: print the addresses of the link and of the stream, and receive from both until standard input ends."""
 
     async def take(_requests: Any, context: Any) -> bytes:
         """Keep every tensor until it is complete."""
@@ -244,46 +202,27 @@ async def _far_end(folder: Path) -> None:
 # --- training ------------------------------------------------------------------------------------------------
 
 
-def _training(rounds: int) -> list[tuple[float, float]]:
-    """Steps per second with and without TLS, in turns."""
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder, ExitStack() as stack:
-        networks = [
-            stack.enter_context(LocalNetwork(Path(folder) / name, 2, community=community))
-            for name, community in (("tls", True), ("plain", False))
-        ]
-        clients = [stack.enter_context(connect(network.address)) for network in networks]
-        pairs = []
+def _training(rounds: int) -> tuple[list[float], list[float]]:
+    """Return each round's steps per second with and without TLS. The network that trains first alternates."""
+    with Testbed() as bed:
+        clients = {name: bed.client(bed.network(2, name=name, community=name == "tls")) for name in ("tls", "plain")}
+        speeds: dict[str, list[float]] = {name: [] for name in clients}
         for number in range(rounds):
-            order = clients if number % 2 else clients[::-1]
-            speeds = {id(client): _speed(client) for client in order}
-            pairs.append((speeds[id(clients[0])], speeds[id(clients[1])]))
-        return pairs
+            for name in ("tls", "plain") if number % 2 else ("plain", "tls"):
+                times = {event.step: now for event, now in steps_done(_begin(clients[name]))}
+                speeds[name].append(STEPS / (times[FIRST_STEPS + STEPS] - times[FIRST_STEPS]))
+    return speeds["tls"], speeds["plain"]
 
 
 def _begin(client: Client) -> Run:
-
-    model, data = templates.gpt(**MODEL), random_tokens(MODEL["vocab"], MODEL["context"], 256)
-    return client.train(model, data=data, steps=FIRST_STEPS + STEPS, batch_size=16, microbatches=8, checkpoint_every=0)
-
-
-def _speed(client: Client) -> float:
-    run = _begin(client)
-    begun = ended = 0.0
-    for event in run:
-        if isinstance(event, StepDone):
-            ended = perf_counter()
-            if event.step == FIRST_STEPS:
-                begun = ended
-    return STEPS / (ended - begun)
+    return train_gpt(client, MODEL, steps=FIRST_STEPS + STEPS, batch_size=16, microbatches=8)
 
 
 def _join() -> float:
     """Return the seconds from the start of a new PNode to its first finished task, for a session whose only PNode was just killed."""
-    with (
-        tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder,
-        LocalNetwork(Path(folder), 1, community=True) as network,
-        connect(network.address) as client,
-    ):
+    with Testbed() as bed:
+        network = bed.network(1, community=True)
+        client = bed.client(network)
         _begin(client)
         network.kill(0)
         begun = perf_counter()
@@ -291,8 +230,3 @@ def _join() -> float:
         while not any(node.tasks_done for node in client.nodes() if node.descriptor.peer == joined):
             pass
         return perf_counter() - begun
-
-
-if __name__ == "__main__":
-    environment.keep_freed_memory()
-    asyncio.run(_far_end(Path(sys.argv[1])))

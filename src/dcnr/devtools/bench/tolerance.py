@@ -1,21 +1,22 @@
 """``dcnr bench tolerance``: how differently machines round, and which wrong results an auditor of another numeric class still detects.
 
-Run as a script, it is a measured process. The first one trains models and records the inputs and outputs of their segments in one more
-step. The others have kernels for older CPUs: they compute the same segments from the same inputs, and compare.
+One child process trains models and records the inputs and outputs of their segments in one more step. The others have kernels for older
+CPUs: they compute the same segments from the same inputs, and compare.
 """
 
 from __future__ import annotations
 
-import json
 import math
-import sys
-import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import fmean, variance
 from typing import Any
 
-from dcnr.roles.compute_child import run_child
+from dcnr.compute.environment import prepare
+from dcnr.devtools.bench.harness import Figure, Testbed, short_figure
+from dcnr.devtools.bench.processes import compute
+from dcnr.model import templates
+from dcnr.model.builder import Graph
 from dcnr.runtime.forks import FORK_SERVERS
 
 RECORD, PORTABLE, OLD, WIDER = "record", "portable", "SSE4.1", "a higher precision"
@@ -34,7 +35,7 @@ RESULTS, TENSORS = 1_000_000, 8
 DETECTED = 0.99
 
 
-def measure(rounds: int) -> list[dict[str, Any]]:
+def measure(rounds: int) -> list[Figure]:
     """Return, for each precision, the largest rounding difference, the false accusations, and the smallest errors that audits detect."""
     return figures(measured(rounds))
 
@@ -46,17 +47,15 @@ def measured(
     classes: Sequence[str] = tuple(CLASSES),
 ) -> list[dict[str, Any]]:
     """Return the deviation of each tensor that a segment sends, in each numeric class. ``rounds``: the number of microbatches."""
-    with tempfile.TemporaryDirectory() as folder, FORK_SERVERS.hold():
-
-        def run(name: str) -> list[dict[str, Any]]:
-            chosen = {"networks": networks, "precisions": precisions, "folder": folder, "microbatches": rounds}
-            return list(run_child(__name__, [name, json.dumps(chosen)], 1, name == PORTABLE, CLASSES.get(name)))
-
-        run(RECORD)
-        return [line for name in classes for line in run(name)]
+    lines: list[dict[str, Any]] = []
+    with Testbed() as bed, FORK_SERVERS.hold():
+        for name in (RECORD, *classes):
+            arguments = name, networks, precisions, bed.folder, rounds
+            lines += compute(_compare, *arguments, portable=name == PORTABLE, kernels=CLASSES.get(name))
+    return lines
 
 
-def figures(lines: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def figures(lines: Sequence[Mapping[str, Any]]) -> list[Figure]:
     """Compute the benchmark's figures from the deviations that :func:`measured` returns."""
     import numpy as np
 
@@ -83,23 +82,14 @@ def figures(lines: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
         simulated = (
             f"{precision}: {RESULTS} simulated audits of {TENSORS} tensors, which differ as the measured ones do"
         )
-        for figure, value, unit, text, goal in (
+        for name, value, unit, text, goal in (
             ("largest_difference", share.max(), "of the tolerance", against, None),
             ("false_accusations", int(wrong.sum()), f"of {RESULTS}", simulated, 0),
             ("detected_factor", np.quantile(scaled, DETECTED), "more than the right result", against, None),
             ("detected_noise", np.quantile(np.sqrt(room), DETECTED), "of the right result", against, None),
         ):
-            found.append(
-                {
-                    "bench": "tolerance",
-                    "figure": f"{figure}_{precision}",
-                    "value": float(f"{value:.4g}"),
-                    "unit": unit,
-                    "against": text,
-                    "goal": goal,
-                    "holds": None if goal is None else value <= goal,
-                }
-            )
+            line = short_figure(f"{name}_{precision}", value, unit, text, goal=None, holds=None, at_most=goal)
+            found.append(line | {"value": float(f"{value:.4g}")})
     return found
 
 
@@ -107,9 +97,6 @@ def figures(lines: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _network(name: str, precision: str) -> Any:
-    from dcnr.model import templates
-    from dcnr.model.builder import Graph
-
     match name:
         case "deep":
             return templates.gpt(layers=12, dim=48, heads=4, vocab=256, context=32, precision=precision)
@@ -129,13 +116,10 @@ def _network(name: str, precision: str) -> Any:
             return graph
 
 
-def main() -> None:
-    _measure(sys.argv[1], **json.loads(sys.argv[2]))
-
-
-def _measure(name: str, networks: Sequence[str], precisions: Sequence[str], folder: str, microbatches: int) -> None:
-    from dcnr.compute.environment import prepare
-
+def _compare(
+    name: str, networks: Sequence[str], precisions: Sequence[str], folder: str, microbatches: int
+) -> Iterator[dict[str, Any]]:
+    """Record the segments of each model, or recompute them in the numeric class ``name`` and yield their deviations."""
     prepare(1, portable=name == PORTABLE)
     from dcnr.devtools.bench.tolerance_segments import Segments
 
@@ -151,9 +135,4 @@ def _measure(name: str, networks: Sequence[str], precisions: Sequence[str], fold
                 segments.record()
                 continue
             for line in segments.compare():
-                found = {"network": network, "precision": precision, "class": name, **line}
-                sys.stdout.write(json.dumps(found) + "\n")
-
-
-if __name__ == "__main__":
-    main()
+                yield {"network": network, "precision": precision, "class": name, **line}

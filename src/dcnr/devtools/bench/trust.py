@@ -7,14 +7,11 @@ train in turn: one without receipts and audits, one with receipts, and one in wh
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from math import ceil, log
-from pathlib import Path
 from statistics import median
 from typing import Any, ClassVar
 
@@ -24,15 +21,14 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.config import LIMITS
 from dcnr.data.text import python_corpus
-from dcnr.devtools.bench.measuring import figure
-from dcnr.devtools.bench.train import loopback
+from dcnr.devtools.bench.harness import Figure, Testbed, figure
+from dcnr.devtools.bench.processes import cpu_seconds, loopback
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.model import templates
 from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
 from dcnr.pnode.audit.misbehavior_names import NOISE, TEXTS
-from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.recipe import AdamW
 
@@ -50,7 +46,7 @@ PNODES = 5
 COST_GOAL = 0.05
 
 
-def measure(rounds: int) -> Iterator[dict[str, Any]]:
+def measure(rounds: int) -> Iterator[Figure]:
     with ProcessPoolExecutor(os.cpu_count()) as pool:
         for kind, about in KINDS.items():
             if about.change is not None:  # Others give no wrong results.
@@ -114,7 +110,7 @@ def _steps(seed: int, kind: str, trusted: bool) -> tuple[int | None, bool]:
     return min(quarantined.values(), default=None), bool(quarantined or outcome.stats["wrong"])
 
 
-def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[str, Any]:
+def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> Figure:
     """Return the figure of steps until quarantine. The chance of detection in n intervals is 1-(1-pf)^n: p are audited, f contain a lie."""
     results = list(pool.map(partial(_steps, kind=kind, trusted=trusted), range(SEEDS)))
     samples = [steps for steps, lied in results if lied]
@@ -123,7 +119,6 @@ def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[s
     lies = 1 - (1 - 1 / NOISY_SHARE) ** (INTERVAL * MICROBATCHES) if kind == NOISE else 1.0
     intervals = 1 if rate * lies == 1 else ceil(log(0.5) / log(1 - rate * lies))
     return {
-        "bench": "trust",
         "figure": f"steps_to_quarantine_{kind}{'_trusted' if trusted else ''}",
         "value": median(detected) if detected else None,
         "unit": "steps",
@@ -156,7 +151,7 @@ def honest_session(seed: int) -> tuple[int, str]:
     return outcome.stats["recomputed"], outcome.violation
 
 
-def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
+def _accusations(pool: ProcessPoolExecutor) -> Figure:
     checked, seeds, violations = 0, 0, []
     while checked < CHECKED:
         batch = range(seeds, seeds + 50)
@@ -166,7 +161,7 @@ def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
         seeds = batch.stop
     against = f"{seeds} simulated sessions with crashes, broken links and other faults, without a liar"
     unit = f"in {checked:,} results"
-    return figure("trust", "false_accusations", len(violations), unit, against, violations, at_most=0)
+    return figure("false_accusations", len(violations), unit, against, violations, at_most=0)
 
 
 # --- what the checks cost ------------------------------------------------------------------------------------
@@ -184,56 +179,41 @@ class AuditedNetwork(LocalNetwork):
     main: ClassVar[str] = "dcnr.devtools.bench.audited"
 
 
-@dataclass(slots=True)
-class ResourceUse:
-    """Resources that all processes of a network have used, for each session."""
-
-    compute: list[float] = field(default_factory=list)
-    """CPU seconds of each session."""
-    sent: list[float] = field(default_factory=list)
-    """Bytes that each session sent through the loopback interface."""
-
-
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 256, "context": 128}
 TRAINED_STEPS, TRAINED_ROWS = 12, 64
 
 
-def _costs(rounds: int) -> Iterator[dict[str, Any]]:
-    spent = {name: ResourceUse() for name in ("none", "receipts", "audits")}
-    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as stack:
-        home = Path(name)
+def _costs(rounds: int) -> Iterator[Figure]:
+    with Testbed() as bed:
         networks = {
-            "none": UncheckedNetwork(home / "none", 3, 1, community=True),
+            "none": UncheckedNetwork(bed.folder / "none", 3, 1, community=True),
             # One operator certifies all of them, so none may audit another.
-            "receipts": LocalNetwork(home / "receipts", 3, 1, community=True),
+            "receipts": LocalNetwork(bed.folder / "receipts", 3, 1, community=True),
             # No operator certifies these.
-            "audits": AuditedNetwork(home / "audits", 3, 1, untrusted=dict.fromkeys(range(3), "")),
+            "audits": AuditedNetwork(bed.folder / "audits", 3, 1, untrusted=dict.fromkeys(range(3), "")),
         }
         clients = {}
         for kind, network in networks.items():
             warn(f"starting the network with {kind}")
-            stack.enter_context(network)
-            clients[kind] = stack.enter_context(connect(network.address))
-        for turn in range(rounds + 1):
+            clients[kind] = bed.client(bed.enter_context(network))
+        spent: dict[str, list[tuple[float, int]]] = {kind: [] for kind in networks}
+        for number in range(rounds + 1):
             for kind, network in networks.items():
-                warn(f"round {turn} of {rounds}: {kind}")
-                used = _train(clients[kind], network)
-                if turn:  # The first sessions prepare the data and load the code.
-                    spent[kind].compute.append(used[0])
-                    spent[kind].sent.append(used[1])
-    yield _cost("compute", {kind: each.compute for kind, each in spent.items()}, "CPU seconds")
-    yield _cost("bytes", {kind: each.sent for kind, each in spent.items()}, "bytes on the loopback interface")
+                warn(f"round {number} of {rounds}: {kind}")
+                spent[kind].append(_train(clients[kind], network))
+    for index, (name, unit) in enumerate((("compute", "CPU seconds"), ("bytes", "bytes on the loopback interface"))):
+        # The first sessions prepare the data and load the code.
+        yield _cost(name, {kind: [used[index] for used in each[1:]] for kind, each in spent.items()}, unit)
 
 
 def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
     """Train one session until its audits are over. Returns the CPU seconds and the loopback bytes that the network has used for it."""
     model = net.create_network(templates.gpt(**MODEL))
     data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
-    processes = [psutil.Process(child.pid) for child in network.children]
 
     def used() -> tuple[float, int]:
-        times = [process.cpu_times() for process in processes]
-        return sum(t.user + t.system for t in times), psutil.net_io_counters(pernic=True)[loopback()].bytes_sent
+        cpu_s = cpu_seconds(child.pid for child in network.children)
+        return cpu_s, psutil.net_io_counters(pernic=True)[loopback()].bytes_sent
 
     before = used()
     net.train(
@@ -243,11 +223,11 @@ def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
     return after[0] - before[0], after[1] - before[1]
 
 
-def _cost(name: str, spent: Mapping[str, list[float]], unit: str) -> dict[str, Any]:
+def _cost(name: str, spent: Mapping[str, list[float]], unit: str) -> Figure:
     """Return the figure of the overhead of receipts, and of audits at the rate for proven PNodes, relative to training without both."""
     none, receipts, audits = (median(spent[kind]) for kind in ("none", "receipts", "audits"))
     signing, auditing = (receipts - none) / none, (audits - receipts) / none
     value = signing + LIMITS.audit_floor * auditing
     against = f"{unit} of the same training without receipts and audits; {LIMITS.audit_floor:.0%} of the intervals are audited"
-    parts = {"receipts": round(signing, 4), "audit_of_everything": round(auditing, 4)}
-    return figure("trust", f"overhead_{name}", value, "share", against, dict(spent), at_most=COST_GOAL, **parts)
+    parts: dict[str, Any] = {"receipts": round(signing, 4), "audit_of_everything": round(auditing, 4)}
+    return figure(f"overhead_{name}", value, "share", against, dict(spent), at_most=COST_GOAL, **parts)

@@ -1,0 +1,151 @@
+"""Runs a function of a benchmark in a child process, and reads the CPU time and memory of processes.
+
+The function is defined at the top level of a module. Its arguments arrive as JSON, paths as strings, and each value that it yields goes to
+the parent as a JSON line. As the main module this is the child, so it imports little: the memory of some children is measured.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import resource
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+import psutil
+
+from dcnr.compute.environment import prepare
+from dcnr.errors import ComputeError
+
+Measurement = Callable[..., Iterable[Any] | None]
+"""A function that runs in a child process."""
+_PYTHON = sys.executable, "-P", "-m"
+
+
+def _arguments(function: Measurement, arguments: Iterable[object]) -> list[str]:
+    return [function.__module__, function.__name__, json.dumps(arguments, default=os.fspath)]
+
+
+def call(function: Measurement, *arguments: object) -> list[Any]:
+    """Run a function in a new process with this one's environment, and return its values."""
+    done = subprocess.run([*_PYTHON, __name__, *_arguments(function, arguments)], stdout=subprocess.PIPE, check=True)
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def compute(
+    function: Measurement,
+    *arguments: object,
+    threads: int = 1,
+    portable: bool = False,
+    kernels: Mapping[str, str] | None = None,
+) -> Iterator[Any]:
+    """Run a function in a process with the settings of a numeric class, and yield its values. ``kernels``: more environment variables."""
+    from dcnr.roles.compute_child import run_child
+
+    return run_child(__name__, _arguments(function, arguments), threads, portable, kernels)
+
+
+class JsonChild:
+    """A process that stays up between rounds, and whose function returns :func:`replies`. ``threads``: its limit; 0 = none is set."""
+
+    def __init__(self, function: Measurement, *arguments: object, threads: int = 0) -> None:
+        limits = dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS") if threads else (), str(threads))
+        command = [*_PYTHON, __name__, *_arguments(function, arguments)]
+        self._process: Any = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=1, text=True, env=os.environ | limits
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(BrokenPipeError), self._process:
+            self._process.kill()
+
+    def send(self, **request: object) -> None:
+        with suppress(BrokenPipeError):  # If the process has ended, receive() reports it.
+            self._process.stdin.write(json.dumps(request) + "\n")
+
+    def receive(self) -> Any:
+        """Return the next value. Raises :class:`ComputeError` if the process has ended."""
+        if not (line := self._process.stdout.readline()):
+            raise ComputeError("a process of the comparison ended early; its error is above")
+        return json.loads(line)
+
+    def ask(self, **request: object) -> Any:
+        self.send(**request)
+        return self.receive()
+
+
+# --- within a child ----------------------------------------------------------------------------------------
+
+
+def replies(handle: Callable[..., Any]) -> Iterator[Any]:
+    """Yield the result of ``handle`` for each request of the parent, whose fields are its keyword arguments."""
+    return (handle(**json.loads(line)) for line in sys.stdin)
+
+
+def prepare_baseline() -> None:
+    """Load torch with the allocator settings of a PNode, which speed a baseline up too, but without deterministic mode."""
+    prepare(int(os.environ["OMP_NUM_THREADS"]))
+    import torch
+
+    torch.set_deterministic_debug_mode("default")
+
+
+def timed_steps(backward: Callable[[], None], optimizer: Any, tokens: int, dropped: int, measured: int) -> list[float]:
+    """Train a torch model, and return the tokens per second of each step after the first ``dropped`` ones."""
+    speeds = []
+    for _ in range(dropped + measured):
+        started = time.perf_counter()
+        backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        speeds.append(tokens / (time.perf_counter() - started))
+    return speeds[dropped:]
+
+
+# --- resource use ------------------------------------------------------------------------------------------
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the user and system time of these processes together, without that of their children."""
+    return float(sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids))
+
+
+def resident_bytes(pid: int) -> int:
+    """Return a process's resident set size, shared libraries included."""
+    return int(psutil.Process(pid).memory_info().rss)
+
+
+def peak_bytes(pid: int | str = "self") -> int:
+    """Return the peak resident memory of a process, in bytes. That of another process is only known on Linux."""
+    status = Path(f"/proc/{pid}/status")
+    if not status.exists() and pid == "self":
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    # On Linux, getrusage() includes the process that started this one.
+    (line,) = (line for line in status.read_text().splitlines() if line.startswith("VmHWM:"))
+    return int(line.split()[1]) * 1024
+
+
+def loopback() -> str:
+    """Return the name of the network interface of 127.0.0.1."""
+    interfaces = psutil.net_if_addrs().items()
+    return next(name for name, addresses in interfaces if any(one.address == "127.0.0.1" for one in addresses))
+
+
+def main() -> None:
+    module, function, arguments = sys.argv[1:]
+    for value in getattr(importlib.import_module(module), function)(*json.loads(arguments)) or ():
+        sys.stdout.write(json.dumps(value) + "\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    main()
