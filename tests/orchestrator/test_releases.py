@@ -20,7 +20,7 @@ from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.requests.releases import promotion
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import FEATURES, RELEASES, Recipe
@@ -264,7 +264,7 @@ def test_a_rollback_does_not_change_the_current_release_of_another_model() -> No
 
 def test_a_rollback_does_not_promote_what_the_charter_forbids(monkeypatch: pytest.MonkeyPatch) -> None:
     stage, _, tuned = tuned_from_base()
-    monkeypatch.setattr(StoredReleases, "_limits_loss", True)
+    monkeypatch.setattr(promotion, "limits_loss", lambda effects: True)
     assert "only checkpoints of sessions can be promoted" in refused_rollback(stage, tuned)
 
 

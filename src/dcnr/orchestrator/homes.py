@@ -13,7 +13,7 @@ from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
 from dcnr.orchestrator.phase import ENDED, Phase
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_key, manifest_key

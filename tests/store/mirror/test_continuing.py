@@ -12,7 +12,7 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.errors import Refused
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.session import dataset, release
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Kind
@@ -122,7 +122,7 @@ def test_a_continued_session_knows_the_release_with_which_its_source_began() -> 
         auditors=None,
         succession=SimpleNamespace(lineage=lineage),
     )
-    releases = SimpleNamespace(_sessions=sessions, _described={base.id: base})
+    releases = SimpleNamespace(_sessions=sessions, described={base.id: base})
     assert StoredReleases.base(releases, lineage.renamed(second)) is None
     renamed = lineage.renamed(first)
     sessions.owners[renamed.id] = SimpleNamespace(id=renamed.id, record=renamed)

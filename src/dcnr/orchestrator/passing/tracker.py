@@ -12,7 +12,7 @@ from dcnr.ids import PeerId, Sha256
 from dcnr.machine import PiecesHashed, StoreHashPieces
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.passing.swarm import ORIGIN, Route, Swarm
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
 from dcnr.session.pieces import Piece, cut, piece_token
 from dcnr.session.tokens import SECRET_BYTES_MOST

@@ -19,7 +19,7 @@ from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.voting import Voting
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key

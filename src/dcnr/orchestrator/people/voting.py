@@ -9,7 +9,7 @@ from dcnr.errors import Refused
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.directory import OWNER, Directory
 from dcnr.people.examples import RatedExample
 from dcnr.people.submissions import APPROVED

@@ -46,9 +46,10 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.requests import People
 from dcnr.orchestrator.phase import ENDED, Phase
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m
@@ -84,7 +85,10 @@ class Clients:
         self._models = models
         self._followers = followers
         rule = PromotionRule(effects, admissions)
-        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.is_served, rule, ledger)
+        self.releases = StoredReleases(effects, sessions)
+        self._release_requests = ReleaseRequests(
+            effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
+        )
         self._people = People(effects, admissions, ledger, self.releases, rule)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
@@ -172,7 +176,7 @@ class Clients:
             pending = False
 
     async def _answer(self, request: int, message: Any) -> m.Message | None:
-        sessions = self._sessions
+        sessions, releases = self._sessions, self._release_requests
         if sessions.reading:
             raise Unavailable("the orchestrator has just started and is still reading its store")
         match message:
@@ -218,14 +222,14 @@ class Clients:
                 await owner.history.count_targets()
                 self._serving.validate(request, owner, k)
             case m.PromoteSession(session=name, step=step, release=release) if name:
-                return await self._as_owner(name, partial(self.releases.release, request, step, release, promote=True))
+                return await self._as_owner(name, partial(releases.release, request, step, release, promote=True))
             case m.FreezeCandidate(session=name, step=step, release=release, quota=quota):
                 await self._people.voting.check_opening(quota)
-                return await self._as_owner(name, partial(self.releases.release, request, step, release, promote=False))
+                return await self._as_owner(name, partial(releases.release, request, step, release, promote=False))
             case m.ListReleases() | m.PrepareRelease() | m.CreateRelease() | m.PromoteSession():
-                return await self.releases.answer(request, message)
+                return await releases.answer(request, message)
             case m.RollBackModel() | m.DeleteRelease():
-                return await self.releases.answer(request, message)
+                return await releases.answer(request, message)
             case m.Generate(target=target):
                 await sessions.all_fresh()
                 self._serving.generate(request, message, await self._weights_of(target, self._trained))

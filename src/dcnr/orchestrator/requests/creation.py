@@ -26,7 +26,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import PREFIX_LEAST
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.placement.problem import own_optimizers
-from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.protocol import messages as m
 from dcnr.session import dataset

@@ -1,0 +1,182 @@
+"""The model registry: the releases of the store, as read from the log that all its orchestrators share."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Any
+
+from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
+from dcnr.ids import Sha256
+from dcnr.model.graph import json_bytes
+from dcnr.model.network import Network
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.naming import find_id, imported_model_names
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.shared_log import SharedLog
+from dcnr.protocol import messages as m
+from dcnr.session.dataset import TokenizerRef
+from dcnr.session.record import Record
+from dcnr.session.release import (
+    CURRENT,
+    Release,
+    Releases,
+    description_key,
+    entry_key,
+    release_in,
+    tokenizer_of,
+)
+
+
+class StoredReleases:
+    """Looks up releases, and appends to their log. :mod:`dcnr.orchestrator.requests.releases` decides what is appended."""
+
+    def __init__(self, effects: Effects, sessions: Sessions) -> None:
+        self._effects = effects
+        self._sessions = sessions
+        self.state = Releases()
+        self._shared_log = SharedLog(effects, entry_key, self.state.take)
+        self.described: dict[str, Release] = {}
+        """The descriptions that have been read, by id, including some of deleted releases."""
+        self._unreadable: set[str] = set()
+        """Ids of the releases that were already reported as unreadable."""
+
+    async def fresh(self) -> None:
+        """Catches up with the release log, to which other orchestrators write too."""
+        await self._shared_log.read()
+        await self.describe(self.state.known)
+
+    async def describe(self, ids: Iterable[str]) -> None:
+        """Reads and caches the descriptions of these releases from the store. An unreadable one is reported once."""
+        for id in [id for id in ids if id not in self.described]:
+            data = await self._effects.read(description_key(id))
+            try:
+                if data is None or hashlib.sha256(data).hexdigest() != id:
+                    raise ProtocolError("it is missing" if data is None else "its hash is wrong")
+                self.described[id] = Release.from_bytes(data)
+            except ProtocolError as error:
+                if id not in self._unreadable:
+                    self._unreadable.add(id)
+                    self._effects.emit("release_unreadable", None, {"release": id, "reason": str(error)})
+
+    @property
+    def readable(self) -> dict[str, Release]:
+        """The readable releases by id, oldest first."""
+        return {id: self.described[id] for id in self.state.known if id in self.described}
+
+    def find(self, name: str) -> Release:
+        """Finds a release by name, id or unique id prefix; ``current`` is the one promoted last. Raises :class:`UnknownName`."""
+        known = self.readable
+        if name == CURRENT:
+            if self.state.current not in known:
+                raise UnknownName("no release is promoted: `dcnr model promote` does that")
+            return known[self.state.current]
+        return self.with_name(name) or known[find_id(name, known, "release", "dcnr model list")]
+
+    def with_name(self, name: str) -> Release | None:
+        return next((release for release in self.readable.values() if release.name == name), None)
+
+    def named(self, name: str) -> Release | None:
+        """Finds a release like :meth:`find`, but returns ``None`` if there is none."""
+        try:
+            return self.find(name)
+        except UnknownName:
+            return None
+
+    def was_current(self, id: str) -> bool:
+        return id in self.state.once_current
+
+    def entries(self) -> list[dict[str, Any]]:
+        """The releases for the pages of their provenance, oldest first. ``promoted``: it is or was the current one."""
+        return [
+            {"id": id, "name": release.name, "added_unix_s": self.state.known[id]}
+            | {"promoted": self.was_current(id), "current": id == self.state.current}
+            for id, release in self.readable.items()
+        ]
+
+    def weights(self) -> dict[Sha256, int]:
+        """Sizes of the weight objects of all releases, by hash."""
+        return {one.sha256: one.size_bytes for release in self.readable.values() for one in release.weights.values()}
+
+    def names_of(self, network: str) -> list[str]:
+        """Names of a model's releases, oldest first."""
+        return [release.name for release in self.readable.values() if release.network == network]
+
+    async def network(self, release: Release) -> Network:
+        """Loads a release's model as written, before rewrites. Raises :class:`Unavailable` if it cannot be read."""
+        network = await self._sessions.load_network(release.network)
+        if network is None:
+            raise Unavailable(f"the model of release {release.name!r}, {release.network[:12]}, cannot be read")
+        return network
+
+    def base(self, record: Record) -> Release | None:
+        """The release from which a session was initialized, directly or through earlier sessions."""
+        while record.init is not None:
+            if id := release_in(record.init):
+                return self.described.get(id)
+            try:
+                record = self._sessions.find(record.init.session).record  # In a continued store it has another id.
+            except UnknownName:
+                return None
+        return None
+
+    async def tokenizer(self, owner: Owner) -> TokenizerRef | None:
+        """The tokenizer of the dataset with which a session is trained."""
+        record = owner.record
+        if not record.tokenizer:
+            return None
+        manifest = await self._effects.dataset(record.dataset)
+        return tokenizer_of(owner.written.definition, record.tokenizer) if manifest is None else manifest.tokenizer
+
+    def check_name(self, name: str) -> None:
+        """Raises :class:`UsageError` if a release has the name, so that a model or a session cannot have it."""
+        if self.with_name(name):
+            raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
+
+    def users(self, id: str) -> tuple[str, ...]:
+        """Ids of the sessions that were initialized from the release."""
+        return tuple(owner.id for owner in self._sessions.oldest_first() if release_in(owner.record.init) == id)
+
+    def entry(self, id: str) -> m.ReleaseEntry:
+        return m.ReleaseEntry(
+            description=self.described[id].to_bytes(),
+            added_unix_s=self.state.known[id],
+            promoted=any(releases[-1] == id for releases in self.state.promoted.values()),
+            current=self.state.current == id,
+            used_by=self.users(id),
+            model_name=self.model_of(id),
+        )
+
+    def final_progress(self, release: Release) -> m.ReleaseProgress:
+        """The last response to a request that has created or promoted a release."""
+        size = release.own_bytes
+        return m.ReleaseProgress(done_bytes=size, size_bytes=size, releases=(self.entry(release.id),))
+
+    async def append(self, do: str, **values: Any) -> bool:
+        """Appends an entry to the release log; ``False`` = another orchestrator won the race, and its entry was applied instead."""
+        return await self._shared_log.append(json_bytes({"do": do, **values}))
+
+    # --- names for people -----------------------------------------------------------------------------------
+
+    def model_of(self, id: str) -> str:
+        """The name under which the model of a release was imported; '' = it was not imported."""
+        release = self.described.get(id)
+        return "" if release is None else imported_model_names(self.readable).get(release.name, "")
+
+    def model_of_session(self, record: Record) -> str:
+        """The name under which the model of a session was imported; '' = it was not imported."""
+        base = self.base(record)
+        if base is None or base.network_name != record.network_name:
+            return ""
+        return imported_model_names(self.readable).get(base.name, "")
+
+    def init_name(self, record: Record) -> str:
+        """The name of the release with which a session began; '' = none."""
+        release = self.described.get(release_in(record.init))
+        return "" if release is None else release.name
+
+    def lacks_bases(self) -> bool:
+        """Whether a session began with a release that has not been read yet."""
+        ids = {release_in(owner.record.init) for owner in self._sessions.owners.values()}
+        return bool(ids - {"", *self.described, *self._unreadable, *self.state.deleted})

@@ -1,0 +1,150 @@
+"""Makes a release of a session's checkpoint, after validating its loss if the charter demands that."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Protocol
+
+from dcnr.errors import Refused, Unavailable, UsageError
+from dcnr.flow import Asked
+from dcnr.ids import VNodeId
+from dcnr.model.graph import json_bytes
+from dcnr.model.rewrite import of_weights
+from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.community.rules import check_limit
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.people.training_record import training_record
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.orchestrator.requests.releases.creation import ReleaseCreation
+from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
+from dcnr.session.events import Evaluated
+from dcnr.session.log import Base, object_key
+from dcnr.session.release import (
+    VALIDATION,
+    Release,
+    WeightsObject,
+    trained_origin,
+    training_key,
+)
+
+LOSS_UNIT = 0.001
+"""Unit of the charter's limit on the validation loss. PNodes of different numeric classes differ by less."""
+
+
+class EvaluateByOperator(Protocol):
+    """Callback that evaluates a checkpoint on the PNodes of one operator."""
+
+    def __call__(self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, *, operator: str) -> None: ...
+
+
+def limits_loss(effects: Effects) -> bool:
+    """Whether the charter limits the validation loss of promoted releases."""
+    return effects.community is not None and "validation" in effects.community.charter.limits
+
+
+class CheckpointReleases:
+    def __init__(
+        self,
+        effects: Effects,
+        releases: StoredReleases,
+        creation: ReleaseCreation,
+        evaluate: EvaluateByOperator,
+        ledger: StoredLedger | None,
+    ) -> None:
+        self._effects, self._releases, self._creation = effects, releases, creation
+        self._evaluate, self._ledger = evaluate, ledger
+
+    async def create(self, request: int, owner: Owner, step: int, name: str) -> Release:
+        """A new release with the weights of a checkpoint. Raises :class:`UsageError` and :class:`Unavailable`."""
+        commit = next((commit for commit in owner.state.commits if commit.step == step), None)
+        if commit is None or commit.manifest is None:
+            known = ", ".join(str(commit.step) for commit in owner.state.commits) or "none"
+            raise UsageError(f"session {owner.id} has no checkpoint of step {step}; it has {known}")
+        owner.commits.held.append(step)
+        try:
+            validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self._effects) else {}
+            weights = await self._weights(request, owner, commit)
+            release = await self._of_session(owner, step, name, weights, validated)
+            record = await training_record(self._effects, self._ledger, owner, step)
+            await self._effects.write(training_key(release.id), json_bytes(record))
+            if await self._creation.add(release):
+                await self._weights(request, owner, commit)
+        finally:
+            owner.commits.held.remove(step)
+        return release
+
+    async def _check_loss(self, owner: Owner, commit: Base) -> int:
+        """Let the PNodes of one operator after the other evaluate a checkpoint, until two agree. Returns the loss in the charter's unit.
+        Raises :class:`Refused` if none agree, or if the charter does not allow the loss."""
+        await owner.history.count_targets()
+        operators = {node.operator: None for _, node in sorted(self._effects.nodes.items()) if node.operator}
+        losses: list[float] = []
+        reasons: list[str] = []
+        for operator in operators:
+            result = await self._evaluated(owner, commit, operator)
+            if isinstance(result, str):
+                reasons.append(f"{operator[:12]}: {result}")
+            elif any(abs(result.loss - loss) < LOSS_UNIT for loss in losses):
+                check_limit(self._effects, "validation", units := math.ceil(result.loss / LOSS_UNIT))
+                return units
+            else:
+                losses.append(result.loss)
+        details = "; ".join((*(f"found a loss of {loss:.4f}" for loss in losses), *reasons)) or "there are none"
+        raise Refused(
+            "the charter limits the validation loss, which counts when PNodes of two trusted operators have computed the same one: "
+            f"{details}"
+        )
+
+    def _evaluated(self, owner: Owner, commit: Base, operator: str) -> Asked[Evaluated | str]:
+        rows = owner.record.rows_validation
+        return Asked(lambda then: self._evaluate(owner, commit, rows, then, operator=operator))
+
+    async def _weights(self, request: int, owner: Owner, commit: Base) -> Mapping[VNodeId, WeightsObject]:
+        """Copy the weights of a checkpoint inside the store, without the optimizer's state. The frozen weights of a LoRA session are not
+        copied: they are the objects of its base."""
+        await owner.commits.load()
+        assert commit.manifest is not None
+        manifest = owner.commits.manifests.get(commit.manifest)
+        if manifest is None:
+            raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id} cannot be read")
+        weights: dict[VNodeId, WeightsObject] = {}
+        if owner.record.recipe.lora is not None:
+            parent = self._releases.base(owner.record)
+            if parent is None or (base := self._releases.readable.get(parent.base_id or parent.id)) is None:
+                raise Unavailable(
+                    f"the base release of session {owner.id} is missing: `dcnr store check` shows what is lost"
+                )
+            weights.update(base.weights)
+        trained = {vnode: state for vnode, state in manifest.states.items() if vnode not in weights}
+        size, done = sum(state.size_bytes for state in trained.values()), 0
+        self._creation.report_progress(request, done, size)
+        for vnode, state in trained.items():
+            result = await self._effects.weights_of(object_key(owner.id, state.sha256))
+            if result.damaged:
+                raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {result.damaged}")
+            weights[vnode] = WeightsObject(sha256=result.sha256, size_bytes=result.size_bytes)
+            done += state.size_bytes
+            self._creation.report_progress(request, done, size)
+        return weights
+
+    async def _of_session(
+        self, owner: Owner, step: int, name: str, weights: Mapping[VNodeId, WeightsObject], validated: Mapping[str, int]
+    ) -> Release:
+        record, base = owner.record, self._releases.base(owner.record)
+        data = await self._effects.dataset(record.dataset)
+        return Release(
+            name=name,
+            network=owner.written.id,
+            network_name=owner.written.definition.name,
+            weights=weights,
+            rewrites=of_weights(record.rewrites),
+            tokenizer=await self._releases.tokenizer(owner),
+            dataset=record.dataset,
+            columns=record.recipe.columns,
+            chat_template="" if base is None else base.chat_template,
+            generation={} if base is None else base.generation,
+            licence="" if base is None else base.licence,
+            origin={**trained_origin(owner.id, record, step, base, "" if data is None else data.name), **validated},
+        )

@@ -1,0 +1,112 @@
+"""Makes a release the current one of its model, and rolls that back."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+
+from dcnr.errors import Refused, Unavailable
+from dcnr.orchestrator.community.rules import check_limit
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.orchestrator.requests.releases.checkpoints import limits_loss
+from dcnr.protocol import messages as m
+from dcnr.session.notices import with_model_name
+from dcnr.session.release import (
+    VALIDATION,
+    Release,
+)
+
+
+class Promotion:
+    def __init__(self, effects: Effects, releases: StoredReleases, rule: PromotionRule) -> None:
+        self._effects, self._releases, self._rule = effects, releases, rule
+        self._state = releases.state
+
+    def _check_promotable(self, release: Release) -> None:
+        """Raises :class:`Refused` if the charter does not allow the release to become a current one."""
+        self._rule.check(release.id, release.name, self._state)
+        loss = release.origin.get(VALIDATION)
+        if isinstance(loss, int):
+            check_limit(self._effects, "validation", loss)
+        elif limits_loss(self._effects):
+            raise Refused(
+                "the charter limits the validation loss, so only checkpoints of sessions can be promoted, and this one was made before"
+                if "session" in release.origin
+                else "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
+            )
+
+    async def promote(self, release: Release) -> m.ReleaseProgress:
+        await self._rule.fresh()
+        self._check_promotable(release)
+        model = release.network_name
+        while self._state.current != release.id:
+            self._check_promotable(release)  # After a lost race, another release may be the current one.
+            if release.id not in self._state.known:
+                raise Unavailable(f"release {release.name!r} was deleted at the same time")
+            await self._releases.append("promote", release=release.id, model=model)
+        promoted = {"release": release.name, "model": model}
+        self._effects.emit("release_promoted", None, with_model_name(promoted, self._releases.model_of(release.id)))
+        return self._releases.final_progress(release)
+
+    async def roll_back(self, model: str, id: str, *, force: bool) -> m.ReleaseList:
+        """Rolls ``model`` back from release ``id``, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
+        await self._rule.fresh()
+        promoted = self._state.promoted
+        while promoted.get(model, [""])[-1] == id:
+            if promoted[model] == [id] and not await self._promote_base(model, id, force=force):
+                continue
+            if await self._releases.append("rollback", model=model, release=id):
+                name = self._releases.described[id].name if id in self._releases.described else ""
+                withdrawn = {"release": id, "release_name": name, "model": model}
+                self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._releases.model_of(id)))
+        base = self._trained_from(id)
+        now = promoted.get(model) or ([base.id] if base is not None and self._releases.entry(base.id).promoted else [])
+        return m.ReleaseList(
+            releases=tuple(self._releases.entry(one) for one in now[-1:] if one in self._releases.readable)
+        )
+
+    async def _promote_base(self, model: str, id: str, *, force: bool) -> bool:
+        """Before the only promoted release of a model is rolled back, promote the release from which it was trained. Returns whether
+        the rollback can be appended now; ``False`` = the log has changed, so the decision is taken again.
+
+        Ordinary ``promote`` entries are used, so that older orchestrators agree, and a release is current after each of them.
+        """
+        try:
+            base = self._replacement(id)
+        except Refused as error:
+            if force:
+                return True
+            model = self._releases.model_of(id) or model
+            raise Refused(
+                f"model {model!r} has no release to return to: none was promoted before this one, and {error}. Promote another one "
+                f"(`dcnr model promote RELEASE`), or leave the model without a current release (`dcnr model rollback {model} --force`)"
+            ) from error
+        appended = await self._releases.append("promote", release=base.id, model=base.network_name)
+        if base.network_name != model:
+            return appended
+        # Put the base below the release that is withdrawn. Otherwise a second rollback would return to that release.
+        while appended and self._state.promoted.get(model) == [id, base.id]:
+            await self._releases.append("promote", release=id, model=model)
+        return False
+
+    def _replacement(self, id: str) -> Release:
+        """The release from which release ``id`` was trained. Raises :class:`Refused` if a rollback cannot make it a current one."""
+        base = self._trained_from(id)
+        if base is None:
+            raise Refused("it was not trained from a release that still exists")
+        if self._state.promoted.get(base.network_name, [id])[-1] not in (id, base.id):
+            raise Refused(
+                f"{base.name!r}, from which it was trained, would replace the current release of another model"
+            )
+        self._check_promotable(base)
+        return base
+
+    def _trained_from(self, id: str) -> Release | None:
+        """The release with which the session of release ``id`` began, or else an adapter's base. One that has got the same name later does
+        not count."""
+        known = self._releases.readable
+        if id not in known:
+            return None
+        name, base = known[id].origin.get("base"), known.get(known[id].base_id)
+        return next((known[older] for older in takewhile(id.__ne__, known) if known[older].name == name), base)
