@@ -32,6 +32,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ModelVersion
+from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.steps.targets import Targets
@@ -138,7 +139,8 @@ class Bench:
         }
         manifest = CheckpointManifest(step=self.step, states=states, losses=(), previous=None)
         return ModelVersion(
-            owner=self.owner,
+            effects=self.effects,
+            source=ModelSource.of_session(self.owner),
             step=self.step,
             manifest=manifest,
             precision=precision,

@@ -23,6 +23,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forward import Read
 from dcnr.orchestrator.inference.request_queue import ATTEMPTS
 from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.search import solve
@@ -110,7 +111,7 @@ class Bench:
                 pulse=Pulse(heard_at=Instant(0.0)),
                 linked=True,
             )
-        self.serving = Serving(self.effects)
+        self.serving = Serving(self.effects, Planner(self.effects, None))
         found = self.network
         record = replace(RECORD, network=found.id, rows_validation=8, recipe=Recipe(steps=1))
         self.owner = Owner(
@@ -128,7 +129,7 @@ class Bench:
 
     def ask(self, request: int = 1, **changed: Any) -> None:
         wanted = m.Forward(target="double", inputs=(tensor(),), rows=2)
-        self.serving.forward(request, replace(wanted, **changed), self.owner)
+        self.serving.forward(request, replace(wanted, **changed), ModelSource.of_session(self.owner))
         self.settle()
 
     def settle(self) -> None:
@@ -310,7 +311,7 @@ def test_a_client_that_goes_while_its_token_is_drawn_does_not_keep_the_next_one_
     bench = a_trained_generator()
     for request in (1, 2):
         wanted = m.Generate(target="words", prompt=(1,), max_tokens=1, temperature=0.0, top_p=1.0, seed=0)
-        bench.serving.generate(request, wanted, bench.owner)
+        bench.serving.generate(request, wanted, ModelSource.of_session(bench.owner))
         bench.settle()
     bench.done()
     drawn = bench.logits()
@@ -326,7 +327,7 @@ def test_a_release_reads_no_more_tokens_than_its_input_has() -> None:
     bench.owner.record = replace(bench.owner.record, context=0)
     (length,) = bench.owner.served.definition.inputs[0].shape
     wanted = m.Generate(target="words", prompt=(1,) * 99, max_tokens=1, temperature=0.0, top_p=1.0, seed=0)
-    bench.serving.generate(1, wanted, bench.owner)
+    bench.serving.generate(1, wanted, ModelSource.of_session(bench.owner))
     bench.settle()
     assert bench.opened[-1][1].inline[0].shape == (1, length)
 
@@ -335,7 +336,7 @@ def test_a_long_text_lets_short_ones_take_their_turns() -> None:
     bench = a_trained_generator()
     for prompt, most in ((1, 4), (2, 1), (3, 2)):
         wanted = m.Generate(target="words", prompt=(prompt,), max_tokens=most, temperature=0.0, top_p=1.0, seed=0)
-        bench.serving.generate(prompt, wanted, bench.owner)
+        bench.serving.generate(prompt, wanted, ModelSource.of_session(bench.owner))
         bench.settle()
     turns = []
     for _ in range(7):

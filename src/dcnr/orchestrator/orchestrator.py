@@ -131,7 +131,8 @@ class OrchestratorMachine:
                 self._ledger,
             )
             self._operators = Operators(self._effects, community, self._admissions)
-        self._serving = Serving(self._effects)
+        planner = Planner(self._effects, self._ledger)
+        self._serving = Serving(self._effects, planner)
         self._models = ServedModels(self._effects)
         self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
         self._gossip: Gossip | None = None
@@ -154,7 +155,7 @@ class OrchestratorMachine:
             self._response_audits = ResponseAudits(self._effects, self._auditors, self._models, self._admissions)
         self._sessions = Sessions(
             effects=self._effects,
-            planner=Planner(self._effects, self._ledger),
+            planner=planner,
             leases=self._leases,
             evaluate=self._serving.evaluate,
             auditors=self._auditors,

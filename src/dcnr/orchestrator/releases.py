@@ -12,7 +12,6 @@ from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import find_id, imported_model_names
-from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
@@ -121,13 +120,12 @@ class StoredReleases:
                 return None
         return None
 
-    async def tokenizer(self, owner: Owner) -> TokenizerRef | None:
+    async def tokenizer(self, record: Record, written: Network) -> TokenizerRef | None:
         """The tokenizer of the dataset with which a session is trained."""
-        record = owner.record
         if not record.tokenizer:
             return None
         manifest = await self._effects.dataset(record.dataset)
-        return tokenizer_of(owner.written.definition, record.tokenizer) if manifest is None else manifest.tokenizer
+        return tokenizer_of(written.definition, record.tokenizer) if manifest is None else manifest.tokenizer
 
     def check_name(self, name: str) -> None:
         """Raises :class:`UsageError` if a release has the name, so that a model or a session cannot have it."""

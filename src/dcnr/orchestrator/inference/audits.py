@@ -136,13 +136,13 @@ class ResponseAudits:
             receipt=signed,
             auditors=others,
             definition=weights.definition,
-            rewrites=weights.owner.record.rewrites,
+            rewrites=weights.source.record.rewrites,
             precision=weights.precision,
-            source=weights.owner.id,
+            source=weights.source.id,
             states={vnode: state.sha256 for vnode, state in states.items()},
         )
         size_bytes = sum(state.size_bytes for state in states.values())
-        evidence = self._auditors.archive.keep_answer(wrong, weights.owner.id, size_bytes)
+        evidence = self._auditors.archive.keep_answer(wrong, weights.source.id, size_bytes)
         work = SettledWork(
             peer=response.peer,
             session=SessionId(f"{SERVING}{response.id[:32]}"),

@@ -56,7 +56,7 @@ class Evaluation(ReadOnlyPlacement):
             self._on_lost(f"the loss is {loss}, which is not finite")
 
     def _on_lost(self, reason: str) -> None:
-        self.effects.emit("evaluation_skipped", self.owner.id, {"step": self.base.step, "reason": reason})
+        self.effects.emit("evaluation_skipped", self.source.id, {"step": self.base.step, "reason": reason})
         self.then(reason)
 
     _on_refused = _on_lost
@@ -80,7 +80,7 @@ class Evaluation(ReadOnlyPlacement):
             step=self.base.step,
             loss=loss,
             rows=self.examples,
-            held_out=self.owner.record.rows_validation,
+            held_out=self.source.record.rows_validation,
             accuracy=accuracies[0] if accuracies else None,
             top_k=self.top_k if len(accuracies) > 1 else None,
             top_k_accuracy=accuracies[1] if len(accuracies) > 1 else None,

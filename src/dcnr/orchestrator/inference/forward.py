@@ -82,7 +82,7 @@ class ForwardPasses(RequestQueue[ForwardRequest]):
                 assert isinstance(event, Computed), "a view of bytes cannot fail"
                 last = number + 1 == len(chunks)
                 chunk = m.Forwarded(
-                    session=self.owner.id,
+                    session=self.source.id,
                     step=self.base.step,
                     output=name,
                     shape=task.tensor.shape,

@@ -221,9 +221,9 @@ class ServedModels:
             update = m.Replicas(
                 target=subscription.name,
                 release=release.id if release is not None and weights.released else "",
-                session=SessionId("") if weights.released else weights.owner.id,
+                session=SessionId("") if weights.released else weights.source.id,
                 step=weights.step,
-                network=weights.owner.written.id,
+                network=weights.source.written.id,
                 tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
                 context=weights.need.memory.declared,
                 definition=weights.definition if new_weights else b"",

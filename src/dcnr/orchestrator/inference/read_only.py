@@ -10,12 +10,14 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
 
 from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
+from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.owner import Owner
-from dcnr.orchestrator.placement.problem import Placement
+from dcnr.orchestrator.inference.source import ModelSource
+from dcnr.orchestrator.placement.planner import Planner
+from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
@@ -30,17 +32,18 @@ class Registry:
     """The state that an orchestrator's read-only placements share."""
 
     effects: Effects
+    planner: Planner
     placements: dict[SessionId, ReadOnlyPlacement] = field(default_factory=dict)
     unreadable: set[tuple[SessionId, int]] = field(default_factory=set)
     """(session, step) of checkpoints that a host could not read; older ones are used instead."""
 
-    def readable(self, owner: Owner) -> list[Base]:
-        """The session's committed checkpoints that no host has failed to read, oldest first."""
-        return [commit for commit in owner.state.commits if (owner.id, commit.step) not in self.unreadable]
+    def readable(self, source: ModelSource) -> list[Base]:
+        """The source's committed checkpoints that no host has failed to read, oldest first."""
+        return [commit for commit in source.checkpoints if (source.id, commit.step) not in self.unreadable]
 
-    def newest(self, owner: Owner) -> Base:
-        """The session's newest readable checkpoint, or else its initial weights."""
-        return next(reversed(self.readable(owner)), Base())
+    def newest(self, source: ModelSource) -> Base:
+        """The source's newest readable checkpoint, or else its initial weights."""
+        return next(reversed(self.readable(source)), Base())
 
 
 @dataclass(kw_only=True, eq=False)
@@ -48,7 +51,7 @@ class ReadOnlyPlacement(ABC):
     """Places a checkpoint, sends its tickets and tracks its microbatches. Subclasses decide which microbatches to open."""
 
     registry: Registry
-    owner: Owner
+    source: ModelSource
     base: Base
     rows: int
     """Largest number of examples in a microbatch, for which memory is reserved."""
@@ -101,7 +104,7 @@ class ReadOnlyPlacement(ABC):
     @property
     def network(self) -> Network:
         """The model that the hosts compute: rewritten for inference if outputs are needed, else as in training."""
-        return self.owner.served if self.results else self.owner.network
+        return self.source.served if self.results else self.source.network
 
     @property
     def _vnodes(self) -> frozenset[VNodeId]:
@@ -110,26 +113,16 @@ class ReadOnlyPlacement(ABC):
 
     def start(self, operator: str = "") -> None:
         """Places the VNodes where they train, or else by a search. ``operator``: use only PNodes that this operator certifies."""
-        owner, nodes, only = self.owner, self.effects.nodes, self._vnodes
+        session, nodes = self.source.session, self.effects.nodes
         self.registry.placements[self.id] = self
-        spots = owner.state.placement
-
-        def still_hosted(vnode: VNodeId) -> bool:
-            node = nodes.usable(spots[vnode].peer) if vnode in spots else None
-            return node is not None and node.descriptor.incarnation == spots[vnode].incarnation
-
-        hosted = not operator and owner.running and all(map(still_hosted, only))
-        locations = {v: spots[v].peer for v in self.network.vnodes if v in only} if hosted else {}
+        locations = None if operator else self._training_locations()
         # Without optimizer states, a PNode that has room to train frozen weights may have none for a second copy.
-        if hosted and (not self.network.frozen or self._fits(locations)):
+        if locations is not None and (not self.network.frozen or self._fits(locations)):
             self._load_manifest(locations)
             return
-        problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
-        if owner.state.data_parallel:
-            # Its PNodes may only have the portable kernels in the worker process of training.
-            problem = replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
-        if hosted:
-            owner.yielding[self.id] = self.lose
+        problem = replace(self._problem(), network=self.network, training=False, only=self._vnodes, rows=self.rows)
+        if session is not None and locations is not None:
+            session.yielding[self.id] = self.lose
             free = (replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None)) for c in problem.candidates)
             problem = replace(problem, candidates=tuple(free))
         if operator:
@@ -146,6 +139,33 @@ class ReadOnlyPlacement(ABC):
 
         self.effects.flows.start(self.effects.planned(problem), planned)
 
+    def _training_locations(self) -> dict[VNodeId, PeerId] | None:
+        """The PNodes on which the needed VNodes are being trained; ``None`` = not all of them are."""
+        session, only = self.source.session, self._vnodes
+        if session is None or not session.running:
+            return None
+        spots = session.state.placement
+
+        def still_hosted(vnode: VNodeId) -> bool:
+            node = self.effects.nodes.usable(spots[vnode].peer) if vnode in spots else None
+            return node is not None and node.descriptor.incarnation == spots[vnode].incarnation
+
+        return {v: spots[v].peer for v in self.network.vnodes if v in only} if all(map(still_hosted, only)) else None
+
+    def _problem(self) -> Problem:
+        """The problem of placing the source's model for training, from which that of a read-only placement is derived."""
+        source, record, nodes = self.source, self.source.record, self.effects.nodes
+        if source.session is None:
+            node_types = required((source.written, source.network), record.catalogue, record.node_types)
+            return self.registry.planner.problem(
+                source.network, record, node_types, lambda _, node: nodes.free_bytes(node, None), last_resort=False
+            )
+        problem = source.session.placing.problem()
+        if source.session.state.data_parallel:
+            # Its PNodes may only have the portable kernels in the worker process of training.
+            return replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
+        return problem
+
     def _fits(self, locations: dict[VNodeId, PeerId]) -> bool:
         """Whether these PNodes have room for their VNodes beside all training."""
         nodes, window = self.effects.nodes, len(set(locations.values())) + 1
@@ -159,13 +179,12 @@ class ReadOnlyPlacement(ABC):
     @property
     def _manifest(self) -> CheckpointManifest | None:
         """The checkpoint's manifest, if it has been read."""
-        commits, sha256 = self.owner.commits, self.base.manifest
-        return commits.initial if sha256 is None else commits.manifests.get(sha256)
+        return self.source.manifest(self.base)
 
     @property
     def _from_seed(self) -> bool:
         """Whether hosts initialize the weights themselves, so that there is no manifest."""
-        return self.base.manifest is None and self.owner.record.init is None
+        return self.base.manifest is None and self.source.record.init is None
 
     def _load_manifest(self, locations: dict[VNodeId, PeerId]) -> None:
         """Reads the checkpoint's manifest if necessary, then sends the tickets."""
@@ -181,7 +200,7 @@ class ReadOnlyPlacement(ABC):
         if self._from_seed or self._manifest is not None:
             self._send_tickets(locations)
         else:
-            self.effects.flows.start(self.owner.commits.load(), loaded)
+            self.effects.flows.start(self.source.load_manifests(), loaded)
 
     def _send_tickets(self, locations: dict[VNodeId, PeerId]) -> None:
         peers = sorted(set(locations.values()))
@@ -196,8 +215,8 @@ class ReadOnlyPlacement(ABC):
             self.effects.send(peer, self._tickets(peer))
 
     def _tickets(self, peer: PeerId) -> m.Tickets:
-        owner, manifest = self.owner, self._manifest
-        token = self.effects.token(f"objects/{owner.id}/read")
+        source, manifest = self.source, self._manifest
+        token = self.effects.token(f"objects/{source.id}/read")
         stored = {} if manifest is None else manifest.states
         states = tuple(
             m.StateRef(vnode=v, sha256=s.sha256, size_bytes=s.size_bytes, token=token)
@@ -215,21 +234,21 @@ class ReadOnlyPlacement(ABC):
             epoch=Epoch(0),
             owner=self.effects.author.peer,
             instance=Instance(0),
-            network=owner.network.id,
-            definition=canonical_json(owner.written.definition),
-            record=owner.record.to_bytes(),
+            network=source.network.id,
+            definition=canonical_json(source.written.definition),
+            record=source.record.to_bytes(),
             placement=tuple(m.Location(vnode=v, peer=p) for v, p in self.locations.items()),
             neighbours=tuple(self.effects.nodes.neighbour(p) for p in sorted(self.hosts)),
             window=self.window,
             base_step=self.base.step,
             states=states,
             serving=True,
-            trained=owner.id,
+            trained=source.id,
             results=self.results,
             rows=self.rows,
             time_to_live_s=self.effects.limits.serving_ttl_s,
             top_k=self.top_k,
-            model_name=self.effects.model_name(owner.record),
+            model_name=self.effects.model_name(source.record),
         )
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
@@ -267,7 +286,8 @@ class ReadOnlyPlacement(ABC):
     def close(self) -> None:
         self.closed = True
         self.registry.placements.pop(self.id, None)
-        self.owner.yielding.pop(self.id, None)
+        if self.source.session is not None:
+            self.source.session.yielding.pop(self.id, None)
         for peer in sorted(self.hosts):
             if self.effects.nodes.usable(peer) is not None:
                 self.effects.send(peer, m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(1)))
@@ -287,7 +307,7 @@ class ReadOnlyPlacement(ABC):
         tensors: tuple[m.InlineTensor, ...] = (),
     ) -> None:
         """Opens a microbatch of the given ``tensors``, or else of the validation examples with the indexes ``rows``."""
-        record, definition = self.owner.record, self.network.definition
+        record, definition = self.source.record, self.network.definition
         self.newest_step += 1
         columns: dict[PeerId, dict[str, None]] = {}
         for entry in definition.inputs:
@@ -329,9 +349,9 @@ class ReadOnlyPlacement(ABC):
                 self._done(step, segment)
             case m.TaskFailed(cause=cause, reason=reason):
                 if cause == "state":
-                    self.registry.unreadable.add((self.owner.id, self.base.step))
+                    self.registry.unreadable.add((self.source.id, self.base.step))
                     data = {"step": self.base.step, "peer": peer, "reason": reason}
-                    self.effects.emit("checkpoint_unreadable", self.owner.id, data)
+                    self.effects.emit("checkpoint_unreadable", self.source.id, data)
                 self.lose(reason)
             case m.TaskAnswer(accepted=False, reason=reason):
                 # The host had a ticket before anything was opened, so it must have dropped it.

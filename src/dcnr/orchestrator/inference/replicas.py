@@ -23,8 +23,8 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
+from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.splitting import ModelLayout, Split, divide, layout_of, states_of
-from dcnr.orchestrator.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.checkpoint import CheckpointManifest
@@ -40,8 +40,8 @@ _FIRST_WAVE = 4
 class ModelVersion:
     """A model with particular weights, precision and tokenizer, as replicas serve it."""
 
-    owner: Owner
-    """The session whose checkpoint is served. For a release, a stand-in session that only holds its weights."""
+    effects: Effects
+    source: ModelSource
     step: int
     manifest: CheckpointManifest
     precision: str
@@ -62,20 +62,20 @@ class ModelVersion:
     def id(self) -> str:
         """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
         states = {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
-        return served_id(self.owner.written.id, self.owner.record.rewrites, states, self.precision, self.owner.id)
+        return served_id(self.source.written.id, self.source.record.rewrites, states, self.precision, self.source.id)
 
     @cached_property
     def definition(self) -> bytes:
-        return canonical_json(self.owner.written.definition)
+        return canonical_json(self.source.written.definition)
 
     @cached_property
     def network(self) -> Network:
         """The model as replicas compute it, whatever row length and adapters its session has."""
-        return rewritten(self.owner.written, SERVING)
+        return rewritten(self.source.written, SERVING)
 
     @cached_property
     def need(self) -> ReplicaNeeds:
-        network, limits = self.network, self.owner.effects.limits
+        network, limits = self.network, self.effects.limits
         size, older_bytes = memory(network, self.precision, limits), 0
         if not WEIGHT_FORMATS[self.precision].feature:
             whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
@@ -85,10 +85,10 @@ class ModelVersion:
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least,
             older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
-            lora=bool(self.owner.network.adapters),
+            lora=bool(self.source.network.adapters),
             format=WEIGHT_FORMATS[self.precision],
             flops=2 * network.parameter_count,
-            node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
+            node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
         )
 
@@ -100,7 +100,7 @@ class ModelVersion:
     def name(self) -> str:
         if self.released and self.release:
             return self.release.name
-        return self.owner.effects.model_name(self.owner.record) or self.owner.record.network_name
+        return self.effects.model_name(self.source.record) or self.source.record.network_name
 
 
 @dataclass(slots=True, kw_only=True)
@@ -160,7 +160,8 @@ class ReplicaSet:
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
-        self.weights.owner.commits.held.append(self.weights.step)
+        if (session := self.weights.source.session) is not None:
+            session.commits.held.append(self.weights.step)
 
     @property
     def sufficient(self) -> bool:
@@ -192,7 +193,8 @@ class ReplicaSet:
 
     def release(self) -> None:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
-        self.weights.owner.commits.held.remove(self.weights.step)
+        if (session := self.weights.source.session) is not None:
+            session.commits.held.remove(self.weights.step)
 
     def end(self, reason: str = "newer weights are ready") -> None:
         """Ends all replicas. Their open requests are finished."""
@@ -399,7 +401,7 @@ class ReplicaSet:
     def _send_serve(self, replica: Replica) -> None:
         weights, effects = self.weights, self.effects
         replica.asked_at = effects.now
-        token = effects.token(f"objects/{weights.owner.id}/read")
+        token = effects.token(f"objects/{weights.source.id}/read")
         for number, host in enumerate(replica.hosts):
             stored = weights.manifest.states
             read = states_of(weights.network, replica.parts[number], stored) if replica.parts else stored
@@ -407,8 +409,8 @@ class ReplicaSet:
                 serving=replica.serving,
                 token=replica.token,
                 definition=weights.definition,
-                rewrites=weights.owner.record.rewrites,
-                session=weights.owner.id,
+                rewrites=weights.source.record.rewrites,
+                session=weights.source.id,
                 states=tuple(
                     m.StateRef(vnode=vnode, sha256=state.sha256, size_bytes=state.size_bytes, token=token)
                     for vnode, state in stored.items()

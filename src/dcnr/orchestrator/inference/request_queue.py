@@ -73,10 +73,10 @@ class RequestQueue(ReadOnlyPlacement, Generic[R]):
                 retries.append(request)
             else:
                 self.effects.respond(request.id, m.Refusal(kind="Unavailable", reason=reason))
-        base, owner = self.base, self.owner
-        deleted = base.manifest is not None and base not in owner.state.commits
-        if deleted or (owner.id, base.step) in self.registry.unreadable:
-            base = self.registry.newest(owner)
+        base, source = self.base, self.source
+        deleted = base.manifest is not None and base not in source.checkpoints
+        if deleted or (source.id, base.step) in self.registry.unreadable:
+            base = self.registry.newest(source)
             if base.manifest is None or not self.may_change_checkpoint:
                 for request in retries:
                     self.effects.respond(request.id, m.Refusal(kind="CorruptObject", reason=reason))

@@ -13,8 +13,10 @@ from dcnr.orchestrator.inference.evaluation import Evaluation
 from dcnr.orchestrator.inference.forward import ForwardPasses, ForwardRequest, batch_problem
 from dcnr.orchestrator.inference.read_only import Registry
 from dcnr.orchestrator.inference.request_queue import NOT_EXPECTED, R, RequestQueue
+from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.uncached_generation import GenerateRequest, UncachedGeneration, generation_problem
 from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
 from dcnr.protocol import messages as m
 from dcnr.session.events import Evaluated
@@ -24,57 +26,57 @@ from dcnr.session.log import Base
 class Serving:
     """An orchestrator's entry point to all inference that runs on read-only placements, that is, without a KV cache."""
 
-    def __init__(self, effects: Effects) -> None:
+    def __init__(self, effects: Effects, planner: Planner) -> None:
         self._effects = effects
-        self._registry = Registry(effects)
+        self._registry = Registry(effects, planner)
         self._placements = self._registry.placements
 
     # --- requests -------------------------------------------------------------------------------------------
 
-    def generate(self, request: int, message: m.Generate, owner: Owner) -> None:
-        """Streams tokens from the session's newest checkpoint."""
-        base, network = self._registry.newest(owner), owner.served
+    def generate(self, request: int, message: m.Generate, source: ModelSource) -> None:
+        """Streams tokens from the source's newest checkpoint."""
+        base, network = self._registry.newest(source), source.served
         if problem := generation_problem(network):
             self._refuse(request, "UsageError", problem)
             return
         if base.manifest is None:
-            self._refuse(request, "Unavailable", f"session {owner.id} has no readable checkpoint")
+            self._refuse(request, "Unavailable", f"session {source.id} has no readable checkpoint")
             return
         output = network.results[0]
         vocabulary = network.vnodes[output.node_id].outputs[output.slot_id].shape[-1]
         if not message.prompt or any(not 0 <= token < vocabulary for token in message.prompt):
             self._refuse(request, "UsageError", f"the prompt needs at least one token, each below {vocabulary}")
             return
-        first = m.Generated(token=-1, session=owner.id, step=base.step, dataset=owner.record.dataset)
+        first = m.Generated(token=-1, session=source.id, step=base.step, dataset=source.record.dataset)
         self._effects.respond(request, first, last=message.max_tokens < 1)
         if message.max_tokens >= 1:
             queued = GenerateRequest(id=request, message=message, tokens=list(message.prompt))
             logits = m.OutputRef(vnode=output.node_id, slot=output.slot_id, last_position=True)
-            self._enqueue(UncachedGeneration, queued, owner, base, (logits,), rows=1)
+            self._enqueue(UncachedGeneration, queued, source, base, (logits,), rows=1)
 
-    def forward(self, request: int, message: m.Forward, owner: Owner) -> None:
+    def forward(self, request: int, message: m.Forward, source: ModelSource) -> None:
         """Computes one batch with the checkpoint that ``message`` names, else the newest one, else the initial weights."""
-        base = self._forward_base(owner, message.step)
+        base = self._forward_base(source, message.step)
         if base is None:
             what = "no readable checkpoint" if message.step < 0 else f"no checkpoint of step {message.step} any more"
-            self._refuse(request, "Unavailable", f"session {owner.id} has {what}")
+            self._refuse(request, "Unavailable", f"session {source.id} has {what}")
             return
-        if problem := batch_problem(owner.served, message, self._effects.limits):
+        if problem := batch_problem(source.served, message, self._effects.limits):
             self._refuse(request, "InvalidData", problem)
             return
-        self._effects.respond(request, m.Forwarded(session=owner.id, step=base.step), last=False)
-        results = tuple(m.OutputRef(vnode=o.node_id, slot=o.slot_id) for o in owner.served.results)
-        self._enqueue(ForwardPasses, ForwardRequest(id=request, message=message), owner, base, results, message.rows)
+        self._effects.respond(request, m.Forwarded(session=source.id, step=base.step), last=False)
+        results = tuple(m.OutputRef(vnode=o.node_id, slot=o.slot_id) for o in source.served.results)
+        self._enqueue(ForwardPasses, ForwardRequest(id=request, message=message), source, base, results, message.rows)
 
-    def _forward_base(self, owner: Owner, step: int) -> Base | None:
+    def _forward_base(self, source: ModelSource, step: int) -> Base | None:
         """The checkpoint for a forward pass. One that was deleted after the first batch stays usable while PNodes have it loaded."""
         for placement in self._placements.values():
-            if placement.owner is owner and placement.base.step == step:
+            if placement.source == source and placement.base.step == step:
                 return placement.base
-        commits = self._registry.readable(owner)
+        commits = self._registry.readable(source)
         if step > 0:
             return next((commit for commit in commits if commit.step == step), None)
-        if step < 0 and owner.state.commits:
+        if step < 0 and source.checkpoints:
             return commits[-1] if commits else None
         return Base()
 
@@ -82,18 +84,20 @@ class Serving:
         self,
         kind: type[RequestQueue[R]],
         queued: R,
-        owner: Owner,
+        source: ModelSource,
         base: Base,
         results: tuple[m.OutputRef, ...],
         rows: int,
     ) -> None:
         """Queues a client request on a read-only placement of the same checkpoint and outputs, or starts a new one for it."""
         for other in self._queues():
-            if other.owner is owner and (other.base, other.results) == (base, results) and other.rows >= rows:
+            if other.source == source and (other.base, other.results) == (base, results) and other.rows >= rows:
                 other.queue.append(queued)
                 other.advance()
                 return
-        kind(registry=self._registry, owner=owner, base=base, rows=rows, results=results, queue=deque([queued])).start()
+        kind(
+            registry=self._registry, source=source, base=base, rows=rows, results=results, queue=deque([queued])
+        ).start()
 
     def evaluate(
         self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, top_k: int = 0, operator: str = ""
@@ -110,7 +114,7 @@ class Serving:
             return
         Evaluation(
             registry=self._registry,
-            owner=owner,
+            source=ModelSource.of_session(owner),
             base=base,
             rows=owner.recipe.rows,
             examples=examples,
@@ -124,7 +128,7 @@ class Serving:
         if problem := metrics.top_k_problem(owner.network, top_k):
             self._refuse(request, "UsageError", f"top_k: {problem}")
             return
-        base = self._registry.newest(owner)
+        base = self._registry.newest(ModelSource.of_session(owner))
         if base.manifest is None:
             self._refuse(request, "Unavailable", f"session {owner.id} has no readable checkpoint")
             return

@@ -82,7 +82,9 @@ class UncachedGeneration(RequestQueue[GenerateRequest]):
         request.busy = False
         request.tokens.append(token)
         last = request.generated >= request.message.max_tokens
-        reply = m.Generated(token=token, session=self.owner.id, step=self.base.step, dataset=self.owner.record.dataset)
+        reply = m.Generated(
+            token=token, session=self.source.id, step=self.base.step, dataset=self.source.record.dataset
+        )
         self.effects.respond(request.id, reply, last=last)
         if not last:
             self.queue.append(request)

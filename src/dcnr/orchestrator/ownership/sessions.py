@@ -62,7 +62,7 @@ class Sessions:
         self._effects = effects
         self._leases = leases
         self._evaluate = evaluate
-        self.auditors = auditors
+        self._auditors = auditors
         self._being_read: dict[SessionId, list[Callable[[None], None]]] = {}
         """Sessions that are being read from the store, with the callbacks that wait for each."""
         self._unreadable: dict[SessionId, tuple[str, Instant]] = {}
@@ -188,7 +188,7 @@ class Sessions:
             state=state,
             targets=targets,
             evaluate=self._evaluate,
-            auditors=self.auditors,
+            auditors=self._auditors,
             superseded=self._superseded,
         )
         self.owners[session] = owner

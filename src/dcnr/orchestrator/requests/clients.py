@@ -5,17 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 from dcnr.errors import (
     CorruptObject,
-    DCNRError,
     InvalidData,
     InvalidNetwork,
-    NotFound,
-    NotInThisVersion,
     NotOwner,
     ProtocolError,
     Refused,
@@ -26,19 +22,15 @@ from dcnr.errors import (
     UsageError,
 )
 from dcnr.flow import Asked, Flow, NoAnswer
-from dcnr.ids import DatasetId, LogIndex, NetworkId, PeerId
+from dcnr.ids import LogIndex, PeerId
 from dcnr.model.analysis import analyse
-from dcnr.model.compatibility import recorded
 from dcnr.model.graph import canonical_json, from_canonical_json
-from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
-from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.leases import Leases
@@ -49,15 +41,13 @@ from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
+from dcnr.orchestrator.requests.inference_targets import InferenceTargets
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
-from dcnr.orchestrator.steps.targets import Targets, load_targets
+from dcnr.orchestrator.steps.targets import load_targets
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
-from dcnr.session.log import Base, Extension, SessionState, definition_key
-from dcnr.session.recipe import Recipe
-from dcnr.session.record import Record
-from dcnr.session.release import Release
+from dcnr.session.log import Extension, definition_key
 
 T = TypeVar("T")
 
@@ -92,8 +82,7 @@ class Clients:
         self._people = People(effects, admissions, ledger, self.releases, rule)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
-        self._stand_ins: dict[tuple[NetworkId, str], Owner] = {}
-        """Stand-in sessions, never trained or stored, that serve weights, by (model, release id); '' = the model's initial weights."""
+        self._targets = InferenceTargets(effects, sessions, self.releases)
 
     async def _owned(self, name: str) -> Owner:
         """Finds a session that this orchestrator owns, or that nobody does. Raises :class:`NotOwner`, which tells the client the owner."""
@@ -187,7 +176,7 @@ class Clients:
                 return m.NetworkList(networks=tuple(self._network_info(n) for n in sessions.networks.values()))
             case m.GetNetwork(network=name):
                 network = await sessions.find_new(name, sessions.find_network)
-                return m.NetworkDefinition(network=network.id, definition=self._definition(network))
+                return m.NetworkDefinition(network=network.id, definition=canonical_json(network.definition))
             case m.CreateSession():
                 await sessions.all_fresh()
                 return await self._creation.create(request, message)
@@ -231,13 +220,11 @@ class Clients:
             case m.RollBackModel() | m.DeleteRelease():
                 return await releases.answer(request, message)
             case m.Generate(target=target):
-                await sessions.all_fresh()
-                self._serving.generate(request, message, await self._weights_of(target, self._trained))
+                self._serving.generate(request, message, await self._targets.for_generation(target))
             case m.FollowReplicas():
-                await self._models.follow(request, message, self._weights_to_serve)
+                await self._models.follow(request, message, self._targets.for_replicas)
             case m.Forward(target=target):
-                await sessions.all_fresh()
-                self._serving.forward(request, message, await self._weights_of(target, self._served))
+                self._serving.forward(request, message, await self._targets.for_forward(target))
             case _ if isinstance(message, m.PeopleRequest):
                 return await self._people.answer(message)
             case _:
@@ -248,53 +235,6 @@ class Clients:
         """Read the releases if a session began with one that is not known yet, as after a restart."""
         if self.releases.lacks_bases():
             await self._wait_briefly(self.releases.fresh())
-
-    async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
-        """The session that ``find`` returns for ``target``, or else a stand-in session that holds the release of that name."""
-        try:
-            return await self._sessions.find_new(target, find)
-        except UnknownName:
-            await self.releases.fresh()
-            if (release := self.releases.named(target)) is None:
-                raise
-            return self._without_session(await self.releases.network(release), release)
-
-    async def _weights_to_serve(self, target: str, precision: str) -> ModelVersion:
-        """Resolves a release, session or model name to the newest weights that inference replicas can load; or ``SESSION@STEP``."""
-        await self.releases.fresh()
-        release = self.releases.named(target)
-        target, pinned, wanted = target.partition("@")
-        if release is not None:
-            owner = self._without_session(await self.releases.network(release), release)
-        else:
-            await self._sessions.all_fresh()
-            owner = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
-            if not owner.state.commits:  # Clients would wait for what is only unavailable.
-                raise NotFound(f"session {owner.id[:12]} has no checkpoint yet")
-        if reason := why_no_kv_cache(owner.served):
-            raise NotInThisVersion(f"model {owner.record.network_name!r} cannot serve inference requests: {reason}")
-        await owner.commits.load()
-        commits = [
-            (commit.step, owner.commits.manifests.get(commit.manifest))
-            for commit in owner.state.commits
-            if commit.manifest
-        ]
-        readable = [(step, manifest) for step, manifest in commits if manifest is not None]
-        if not readable:
-            raise Unavailable(f"session {owner.id} has no readable checkpoint")
-        kept = {str(step): (step, manifest) for step, manifest in readable}
-        if pinned and wanted not in kept:
-            raise NotFound(f"session {owner.id[:12]} has no checkpoint of step {wanted!r}, only of {', '.join(kept)}")
-        step, manifest = kept[wanted] if pinned else readable[-1]
-        return ModelVersion(
-            owner=owner,
-            step=step,
-            manifest=manifest,
-            precision=precision,
-            tokenizer=await self.releases.tokenizer(owner) if release is None else release.tokenizer,
-            release=release or self.releases.base(owner.record),
-            released=release is not None,
-        )
 
     async def _from_log(self, name: str) -> Owner:
         """Finds a session and updates it from its log, even if another orchestrator owns it."""
@@ -315,7 +255,7 @@ class Clients:
             network = analyse(from_canonical_json(message.definition))
         except (KeyError, TypeError, ValueError) as error:
             raise InvalidNetwork([f"not a model definition: {error}"]) from error
-        if self._definition(network) != message.definition:
+        if canonical_json(network.definition) != message.definition:
             raise InvalidNetwork(["the definition is not in its canonical form"])
         check_charter(self._effects, network.id)
         check_limit(self._effects, "parameters", network.parameter_count)
@@ -334,10 +274,6 @@ class Clients:
         return m.NetworkCreated(network=network.id)
 
     @staticmethod
-    def _definition(network: Network) -> bytes:
-        return canonical_json(network.definition)
-
-    @staticmethod
     def _network_info(network: Network) -> m.NetworkInfo:
         return m.NetworkInfo(
             network=network.id,
@@ -345,77 +281,6 @@ class Clients:
             parameters=network.parameter_count,
             vnodes=len(network.vnodes),
         )
-
-    def _trained(self, target: str, missing: type[DCNRError] = Unavailable) -> Owner:
-        """Finds a session by id or name, or a model's newest session with a checkpoint. Raises ``missing`` if the model has none."""
-        try:
-            return self._sessions.find(target)
-        except UnknownName:
-            network = self._sessions.find_network(target)
-        owners = [o for o in self._sessions.owners.values() if o.network.id == network.id and o.state.commits]
-        if not owners:
-            names = ", ".join(map(repr, self.releases.names_of(network.id)[-3:]))
-            instead = f", or name a release of it: {names}" if names else ""
-            raise missing(f"model {target!r} has no session with a checkpoint: train it first{instead}")
-        return max(owners, key=lambda o: (o.record.created_unix_s, o.id))
-
-    def _served(self, target: str) -> Owner:
-        """Finds a session by id or name, or a model's newest session with a checkpoint, else its newest one, else its initial weights."""
-        if initial := [owner for owner in self._stand_ins.values() if owner.id == target]:
-            return initial[0]
-        try:
-            return self._sessions.find(target)
-        except UnknownName:
-            network = self._sessions.find_network(target)
-        owners = [o for o in self._sessions.owners.values() if o.network.id == network.id]
-        if owners:
-            return max(owners, key=lambda o: (bool(o.state.commits), o.record.created_unix_s, o.id))
-        return self._without_session(network)
-
-    def _without_session(self, network: Network, release: Release | None = None) -> Owner:
-        """Returns a stand-in session, never trained or stored, through which a release's or a model's initial weights are served."""
-        key = (network.id, "" if release is None else release.id)
-        if (known := self._stand_ins.get(key)) is not None:
-            return known
-        run = network if release is None else rewritten(network, release.rewrites)
-        catalogue, node_types = recorded((network, run))
-        record = Record(
-            network=network.id,
-            network_name=network.definition.name,
-            dataset=DatasetId("") if release is None else release.dataset,
-            tokenizer="",
-            context=0,
-            rows_train=0,
-            rows_validation=0,
-            valid_targets_per_row=0,
-            recipe=Recipe.from_json({"steps": 1}),  # It trains nothing: PNodes of any version can read it.
-            groups=tuple(tuple(str(v) for v in g.vnodes) for g in run.groups),
-            catalogue=catalogue,
-            node_types=node_types,
-            created_unix_s=0.0,
-            nonce="initial weights",
-            rewrites=run.rewrites,
-            init=None if release is None else release.source,
-        )
-        manifest = None if release is None else release.manifest
-        commits = () if manifest is None else (Base(step=0, manifest=manifest.sha256),)
-        # This is not a session: nothing is written to the store, and nothing is trained.
-        initial = Owner(
-            effects=self._effects,
-            planner=self._sessions.planner,
-            id=record.id,
-            record=record,
-            network=network,
-            state=replace(SessionState(), commits=commits),
-            targets=Targets({}),
-            evaluate=self._serving.evaluate,
-            auditors=self._sessions.auditors,
-            superseded=lambda owner: None,
-        )
-        if manifest is not None:
-            initial.commits.initial = initial.commits.manifests[manifest.sha256] = manifest
-        self._stand_ins[key] = initial
-        return initial
 
     # --- sessions -------------------------------------------------------------------------------------------
 
@@ -486,7 +351,7 @@ class Clients:
         return m.SessionFiles(
             session=owner.id,
             record=owner.record.unnamed().to_bytes(),
-            definition=self._definition(owner.written),
+            definition=canonical_json(owner.written.definition),
             entries=tuple(entries),
             commits=tuple(m.CommitInfo(step=c.step, manifest=c.manifest) for c in commits if c.manifest is not None),
             token=self._effects.token(f"objects/{owner.id}/read"),

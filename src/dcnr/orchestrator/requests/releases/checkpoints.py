@@ -140,7 +140,7 @@ class CheckpointReleases:
             network_name=owner.written.definition.name,
             weights=weights,
             rewrites=of_weights(record.rewrites),
-            tokenizer=await self._releases.tokenizer(owner),
+            tokenizer=await self._releases.tokenizer(record, owner.written),
             dataset=record.dataset,
             columns=record.recipe.columns,
             chat_template="" if base is None else base.chat_template,

@@ -1,0 +1,113 @@
+"""Resolves the target of an inference request, which names a session, a release or a model, to the source of its weights."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from dcnr.errors import DCNRError, NotFound, NotInThisVersion, Unavailable, UnknownName
+from dcnr.ids import NetworkId
+from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.network import Network
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.replicas import ModelVersion
+from dcnr.orchestrator.inference.source import ModelSource
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.session.release import Release
+
+
+class InferenceTargets:
+    def __init__(self, effects: Effects, sessions: Sessions, releases: StoredReleases) -> None:
+        self._effects, self._sessions, self._releases = effects, sessions, releases
+        self._fixed: dict[tuple[NetworkId, str], ModelSource] = {}
+        """The sources without a session that were used so far, by (model, release id); '' = the model's initial weights."""
+
+    async def for_generation(self, target: str) -> ModelSource:
+        return await self._resolve(target, self._trained)
+
+    async def for_forward(self, target: str) -> ModelSource:
+        return await self._resolve(target, self._trained_or_initial)
+
+    async def for_replicas(self, target: str, precision: str) -> ModelVersion:
+        """Resolves a release, session or model name to the newest weights that inference replicas can load; or ``SESSION@STEP``."""
+        releases = self._releases
+        await releases.fresh()
+        release = releases.named(target)
+        target, pinned, wanted = target.partition("@")
+        if release is not None:
+            source = self._fixed_source(await releases.network(release), release)
+        else:
+            await self._sessions.all_fresh()
+            source = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
+            if not source.checkpoints:  # Clients would wait for what is only unavailable.
+                raise NotFound(f"session {source.id[:12]} has no checkpoint yet")
+        if reason := why_no_kv_cache(source.served):
+            raise NotInThisVersion(f"model {source.record.network_name!r} cannot serve inference requests: {reason}")
+        await source.load_manifests()
+        readable = [
+            (base.step, manifest)
+            for base in source.checkpoints
+            if base.manifest and (manifest := source.manifest(base))
+        ]
+        if not readable:
+            raise Unavailable(f"session {source.id} has no readable checkpoint")
+        kept = {str(step): (step, manifest) for step, manifest in readable}
+        if pinned and wanted not in kept:
+            raise NotFound(f"session {source.id[:12]} has no checkpoint of step {wanted!r}, only of {', '.join(kept)}")
+        step, manifest = kept[wanted] if pinned else readable[-1]
+        return ModelVersion(
+            effects=self._effects,
+            source=source,
+            step=step,
+            manifest=manifest,
+            precision=precision,
+            tokenizer=await releases.tokenizer(source.record, source.written) if release is None else release.tokenizer,
+            release=release or releases.base(source.record),
+            released=release is not None,
+        )
+
+    async def _resolve(self, target: str, find: Callable[[str], ModelSource]) -> ModelSource:
+        """The source that ``find`` returns for ``target``, or else the release of that name."""
+        await self._sessions.all_fresh()
+        try:
+            return await self._sessions.find_new(target, find)
+        except UnknownName:
+            await self._releases.fresh()
+            if (release := self._releases.named(target)) is None:
+                raise
+            return self._fixed_source(await self._releases.network(release), release)
+
+    def _trained(self, target: str, missing: type[DCNRError] = Unavailable) -> ModelSource:
+        """Finds a session by id or name, or a model's newest session with a checkpoint. Raises ``missing`` if the model has none."""
+        try:
+            return ModelSource.of_session(self._sessions.find(target))
+        except UnknownName:
+            network = self._sessions.find_network(target)
+        if (source := self._newest(network)) is None or not source.checkpoints:
+            names = ", ".join(map(repr, self._releases.names_of(network.id)[-3:]))
+            instead = f", or name a release of it: {names}" if names else ""
+            raise missing(f"model {target!r} has no session with a checkpoint: train it first{instead}")
+        return source
+
+    def _trained_or_initial(self, target: str) -> ModelSource:
+        """Finds a source by id, a session by name, or a model's newest session, else its initial weights."""
+        if fixed := [source for source in self._fixed.values() if source.id == target]:
+            return fixed[0]
+        try:
+            return ModelSource.of_session(self._sessions.find(target))
+        except UnknownName:
+            network = self._sessions.find_network(target)
+        return self._newest(network) or self._fixed_source(network)
+
+    def _newest(self, network: Network) -> ModelSource | None:
+        """A model's newest session with a checkpoint, or else its newest one."""
+        owners = [owner for owner in self._sessions.owners.values() if owner.network.id == network.id]
+        newest = max(owners, key=lambda o: (bool(o.state.commits), o.record.created_unix_s, o.id), default=None)
+        return None if newest is None else ModelSource.of_session(newest)
+
+    def _fixed_source(self, network: Network, release: Release | None = None) -> ModelSource:
+        key = (network.id, "" if release is None else release.id)
+        if key not in self._fixed:
+            self._fixed[key] = ModelSource.fixed(network, release)
+        return self._fixed[key]
