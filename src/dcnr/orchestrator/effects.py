@@ -20,8 +20,6 @@ from dcnr.machine import (
     Effect,
     Emit,
     Instant,
-    Plan,
-    Planned,
     Respond,
     Send,
     StoreCheck,
@@ -40,7 +38,6 @@ from dcnr.membership.identity import Signer, Verify, sign
 from dcnr.membership.roster import Roster
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.phase import OnPhase
-from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session import tokens
 from dcnr.session.dataset import Manifest, manifest_key
@@ -196,15 +193,6 @@ class Effects:
         while isinstance(event := await self.asked(make), StoreFailed):
             await self.pause(self.limits.store_retry_s)
         return event
-
-    async def planned(self, problem: Problem) -> Placement | str:
-        """Compute a placement, or why there is none."""
-        event: Planned = await self.asked(lambda id: Plan(id=id, problem=problem))
-        answer: Placement | str = event.answer
-        if problem.twins and isinstance(answer, Placement):
-            hosts = dict.fromkeys(answer.spots.values())
-            answer = replace(answer, standbys={host: problem.twins[host] for host in hosts})
-        return answer
 
     # --- time -----------------------------------------------------------------------------------------------
 

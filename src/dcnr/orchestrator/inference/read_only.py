@@ -16,7 +16,7 @@ from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.source import ModelSource
-from dcnr.orchestrator.placement.planner import Planner
+from dcnr.orchestrator.placement.planner import Planner, plan
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
@@ -129,15 +129,15 @@ class ReadOnlyPlacement(ABC):
             trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
             problem = replace(problem, candidates=trusted)
 
-        def planned(plan: Placement | str) -> None:
+        def planned(answer: Placement | str) -> None:
             if self.closed:
                 return
-            if isinstance(plan, str):
-                self._refuse(plan)
+            if isinstance(answer, str):
+                self._refuse(answer)
             else:
-                self._load_manifest(dict(plan.spots))
+                self._load_manifest(dict(answer.spots))
 
-        self.effects.flows.start(self.effects.planned(problem), planned)
+        self.effects.flows.start(plan(self.effects, problem), planned)
 
     def _training_locations(self) -> dict[VNodeId, PeerId] | None:
         """The PNodes on which the needed VNodes are being trained; ``None`` = not all of them are."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from dcnr.errors import InvalidData
 from dcnr.flow import Asked
 from dcnr.ids import DatasetId, PeerId
+from dcnr.machine import Plan, Planned
 from dcnr.membership.roster import Node
 from dcnr.model.network import Network
 from dcnr.orchestrator.community.rules import trusts
@@ -28,6 +29,16 @@ from dcnr.session.release import release_in
 from dcnr.trust.ledger import Ledger
 
 Age = tuple[float, str]
+
+
+async def plan(effects: Effects, problem: Problem) -> Placement | str:
+    """Runs the placement search outside the event loop. Returns the placement, or why there is none."""
+    event: Planned = await effects.asked(lambda id: Plan(id=id, problem=problem))
+    answer: Placement | str = event.answer
+    if problem.twins and isinstance(answer, Placement):
+        hosts = dict.fromkeys(answer.spots.values())
+        answer = replace(answer, standbys={host: problem.twins[host] for host in hosts})
+    return answer
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -82,7 +93,7 @@ class Planner:
             self._placing = False
             self._place_oldest()
 
-        self._effects.flows.start(self._effects.planned(problem), planned)
+        self._effects.flows.start(plan(self._effects, problem), planned)
 
     def problem(
         self,

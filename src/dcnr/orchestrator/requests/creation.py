@@ -25,6 +25,7 @@ from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import PREFIX_LEAST
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
@@ -241,8 +242,8 @@ class Creation:
         )
         problem = replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
         least = problem if problem.gradient_bits else replace(problem, weight_gradients="microbatch")
-        answer = await effects.planned(least)
+        answer = await plan(effects, least)
         if isinstance(answer, str):  # A refusal names the memory that the session would need as it was requested.
-            answer = await effects.planned(problem)
+            answer = await plan(effects, problem)
         if isinstance(answer, str):
             raise NoCapacity(answer)

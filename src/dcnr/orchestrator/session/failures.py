@@ -9,6 +9,7 @@ from __future__ import annotations
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.phase import ONGOING, Phase
+from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine
@@ -105,7 +106,7 @@ class Failures:
         """Place the session without a ``host`` that has failed twice. If the other PNodes have no room, the session fails."""
         session, steps = self._session, self._session.steps
         self._deciding = steps
-        answer = await session.effects.planned(self._placing.problem(last_resort=True, together=True))
+        answer = await plan(session.effects, self._placing.problem(last_resort=True, together=True))
         self._deciding = None
         if isinstance(answer, str):
             session.excluded.discard(host)

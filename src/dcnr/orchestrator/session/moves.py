@@ -13,6 +13,7 @@ from typing import Protocol
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
+from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.strategy import Strategy
@@ -49,7 +50,7 @@ class Moves:
 
     async def planned(self, problem: Problem) -> Placement | str:
         self._planning = True
-        answer = await self._session.effects.planned(problem)
+        answer = await plan(self._session.effects, problem)
         self._planning = False
         return answer
 

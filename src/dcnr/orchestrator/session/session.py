@@ -129,6 +129,10 @@ class Session(ABC):
     def strategies(self) -> tuple[Strategy, ...]:
         return self.data_parallel, self.pipeline
 
+    @property
+    def long_steps(self) -> bool:
+        return self.strategy.long_steps
+
     def advance(self) -> None:
         """Start all training work that can start now."""
         self.strategy.advance()

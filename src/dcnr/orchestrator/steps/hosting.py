@@ -8,13 +8,20 @@ from typing import Protocol
 from dcnr.ids import Instance, PeerId, SessionId, VNodeId
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
 from dcnr.session.record import Record
+
+
+class HostedStrategy(Protocol):
+    """What :class:`Hosting` needs of :class:`~dcnr.orchestrator.session.strategy.Strategy`."""
+
+    def ticket(self, common: m.Tickets) -> m.Tickets: ...
+
+    def was_replaced(self, peer: PeerId) -> bool: ...
 
 
 class HostedSession(Protocol):
@@ -24,7 +31,7 @@ class HostedSession(Protocol):
     def active(self) -> bool: ...
 
     @property
-    def strategy(self) -> Strategy: ...
+    def strategy(self) -> HostedStrategy: ...
 
     def extended(self) -> Record: ...
 

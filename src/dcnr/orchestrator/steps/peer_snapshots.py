@@ -269,7 +269,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         """Pauses training after ``step`` for a limited time, so that VNodes can move from its snapshot without recomputing steps."""
         self._hold = step
         # A data-parallel step can take longer than a session may stop.
-        self._deadline_pending = self._owner.strategy.long_steps
+        self._deadline_pending = self._owner.long_steps
         if not self._deadline_pending:
             self._limit_stop(step)
 

@@ -12,7 +12,6 @@ from typing import Generic, Protocol, TypeVar
 from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule
@@ -39,7 +38,7 @@ class SnapshotOwner(Protocol):
     def active(self) -> bool: ...
 
     @property
-    def strategy(self) -> Strategy: ...
+    def long_steps(self) -> bool: ...
 
     def hosts(self) -> Mapping[PeerId, object]: ...
 
