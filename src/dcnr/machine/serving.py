@@ -1,0 +1,95 @@
+"""The events and effects of the models that a PNode serves."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.ids import PeerId
+from dcnr.machine.core import Effect, Event
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Serve(Effect):
+    """Start an inference worker process for a model (a ``ServeModel`` message), with weights from the home or ``peer``'s data service.
+
+    ``Served`` reports its state. It accepts no request before :class:`Permit`.
+    """
+
+    model: Any
+    peer: PeerId
+    cache_bytes: int
+    """Size of the KV cache."""
+    part: int = 0
+    """Index of this PNode's pipeline stage, if the model is split over several PNodes."""
+    context: int = 0
+    """Longest sequence that is accepted, in tokens; 0 = as the model and the KV cache allow."""
+    parser_bytes: int = 0
+    """Memory for the parsers of grammars, beyond the least that every replica has."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Permit(Effect):
+    """Set the access tokens with which clients may send inference requests to a replica."""
+
+    serving: str
+    tokens: tuple[str, ...]
+    read: str = ""
+    """Newest token for downloading the weights while they load, because the token in :class:`Serve` may have expired."""
+    source: PeerId | None = None
+    """The orchestrator from which to download the tokenizer, if that in :class:`Serve` has no lease any more."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PassPart(Effect):
+    """Forward a ``PartData`` message from another pipeline stage of a split model to the local inference worker process."""
+
+    peer: PeerId
+    message: Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrawAgain(Effect):
+    """Audit another PNode's completion by sampling its tokens again; ends in ``DrawnAgain``."""
+
+    peer: PeerId
+    """The orchestrator that requested the audit."""
+    receipt: bytes
+    """Signed receipt of the audited completion, as in the ``AuditAnswer`` message."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrawnAgain(Event):
+    peer: PeerId
+    message: Any
+    """The ``AnswerAudited`` message with the audit's result, to be sent to the orchestrator."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StopServing(Effect):
+    """Drain a replica: refuse new requests, and end its process when the running ones are complete, or after ``patience_s``."""
+
+    serving: str
+    patience_s: float
+
+
+FETCHED = 0.5
+"""A replica's loading progress after the download. Preparing the weights can take as long, and clients wait only during progress."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Served(Event):
+    """Status report of an inference worker process, with the fields of the ``ServingState`` message.
+
+    ``state`` is ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end.
+    """
+
+    serving: str
+    state: str
+    progress: float = 0.0
+    reason: str = ""
+    serving_class: str = ""
+    tokens_per_s: float = 0.0
+    open: int = 0
+    waiting: int = 0
+    slots: int = 0
