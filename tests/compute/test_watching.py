@@ -17,7 +17,7 @@ from dcnr.pnode.audit.misbehaving import Misbehaviour
 from dcnr.pnode.tasks import Backward, Forward
 from dcnr.protocol.messages import Direction
 from dcnr.session.recipe import AdamW, Cosine, Recipe
-from dcnr.trust.receipts import ways
+from dcnr.trust.receipts import directed_edges
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import Columns, gpt, mlp, placements, token_rows
 
@@ -58,7 +58,7 @@ class Watched(Hosts):
 
     def watch(self, peer: str) -> AnomalyDetector:
         host: Any = SimpleNamespace(session=SessionId("s"), instance=Instance(1), owner=PeerId("o"), out=self.out)
-        return AnomalyDetector(host, ways(PeerId(peer), self.segments)[0], MICROBATCHES)
+        return AnomalyDetector(host, directed_edges(PeerId(peer), self.segments)[0], MICROBATCHES)
 
     def execute(self, task: Any) -> Any:
         """In place of the executor, as :class:`~dcnr.pnode.hosting.host.Host` orders tasks."""

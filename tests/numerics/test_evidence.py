@@ -29,7 +29,7 @@ from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Extension
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
-from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredStateClaim
+from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.verification.evidence_child import Rerun
 from tests.records import RECORD as SMALL
 
@@ -47,21 +47,21 @@ def kept(objects: Objects, data: bytes) -> Sha256:
 
 
 def evidence(
-    account: Account, results: tuple[Mapping[VNodeId, Sha256], Mapping[object, tuple[Sha256, ...]]]
+    claim: StepReceipt, results: tuple[Mapping[VNodeId, Sha256], Mapping[object, tuple[Sha256, ...]]]
 ) -> Evidence:
     """Against whoever has signed ``account``, by two auditors with these results."""
-    theirs = replace(account, audit=SessionId(f"{AUDIT}1"), states=results[0], sent=results[1])
+    theirs = replace(claim, audit=SessionId(f"{AUDIT}1"), states=results[0], sent=results[1])
     signed = [sign(key, RECEIPT, replace(theirs, peer=peer_of(key.key)).to_bytes()) for key in (FIRST, SECOND)]
     here = {"linear_0", "relu_0"}
     return Evidence(
-        receipt=sign(ACCUSED, RECEIPT, account.to_bytes()),
+        receipt=sign(ACCUSED, RECEIPT, claim.to_bytes()),
         before=(),
         later=(),
         auditors=tuple(signed),
         record=RECORD.to_bytes(),
         extensions=(),
         definition=canonical_json(WRITTEN.definition),
-        placement={v: PeerId("elsewhere") if v in here else account.peer for v in WRITTEN.vnodes},
+        placement={v: PeerId("elsewhere") if v in here else claim.peer for v in WRITTEN.vnodes},
         threads=1,
         portable=False,
         draws=(),
@@ -69,7 +69,7 @@ def evidence(
 
 
 @cache
-def honest() -> tuple[Account, Objects]:
+def honest() -> tuple[StepReceipt, Objects]:
     """What a PNode signs that has computed the second half of the network, and what had entered."""
     objects: Objects = {}
     random = np.random.default_rng(0)
@@ -78,7 +78,7 @@ def honest() -> tuple[Account, Objects]:
     target = WRITTEN.cost_targets()[0]
     labels = [random.integers(0, 3, (2, *target.shape)).astype(target.dtype).tobytes() for _ in range(2)]
     given = {v: Sha256("") for v, info in WRITTEN.vnodes.items() if info.parameters and v != "linear_0"}
-    inputs = Account(
+    inputs = StepReceipt(
         session=RECORD.id,
         peer=peer_of(ACCUSED.key),
         incarnation=Incarnation(boot=1, nonce="n"),
@@ -104,10 +104,10 @@ def honest() -> tuple[Account, Objects]:
     ), objects
 
 
-def liar() -> Account:
+def liar() -> StepReceipt:
     """It has sent other gradients than it should."""
-    account, _ = honest()
-    return replace(account, sent={way: hashes[::-1] for way, hashes in account.sent.items()})
+    claim, _ = honest()
+    return replace(claim, sent={directed_edge: hashes[::-1] for directed_edge, hashes in claim.sent.items()})
 
 
 def file_of(found: Evidence, objects: Objects) -> bytes:
@@ -116,8 +116,8 @@ def file_of(found: Evidence, objects: Objects) -> bytes:
 
 
 def against_the_liar() -> bytes:
-    account, objects = honest()
-    return file_of(evidence(liar(), account.result), objects)
+    claim, objects = honest()
+    return file_of(evidence(liar(), claim.result), objects)
 
 
 def check(folder: Path, content: bytes, *options: str) -> tuple[int, str]:
@@ -159,34 +159,34 @@ def test_a_later_step_begins_with_the_states_that_the_receipt_before_it_names(tm
 
 def test_evidence_against_an_honest_pnode_proves_nothing(tmp_path: Path) -> None:
     """Even if two auditors lie in the same way."""
-    account, objects = honest()
-    code, said = check(tmp_path, file_of(evidence(account, liar().result), objects))
+    claim, objects = honest()
+    code, said = check(tmp_path, file_of(evidence(claim, liar().result), objects))
     assert (code, "NOT WRONG" in said) == (1, True), said
 
 
 def test_another_numeric_class_compares_nothing(tmp_path: Path) -> None:
-    account, objects = honest()
+    claim, objects = honest()
     other = replace(liar(), numeric_class="f" * 64)
-    code, said = check(tmp_path, file_of(evidence(other, account.result), objects))
+    code, said = check(tmp_path, file_of(evidence(other, claim.result), objects))
     assert (code, "NOTHING WAS COMPARED: this machine has numeric class" in said) == (1, True), said
 
 
 def test_without_the_data_nothing_is_compared(tmp_path: Path) -> None:
-    account, _ = honest()
-    code, said = check(tmp_path, to_file(seal(evidence(liar(), account.result), ORCHESTRATOR), ()))
+    claim, _ = honest()
+    code, said = check(tmp_path, to_file(seal(evidence(liar(), claim.result), ORCHESTRATOR), ()))
     assert (code, "only what was signed" in said) == (1, True), said
 
 
 @pytest.mark.parametrize("trained", [True, False])
 def test_two_signed_hashes_of_one_state_prove_that_the_stored_one_is_wrong(tmp_path: Path, trained: bool) -> None:
-    account, _ = honest()
-    vnode = next(iter(account.states))
+    claim, _ = honest()
+    vnode = next(iter(claim.states))
     if not trained:
-        account = replace(account, states={}, constant=account.states)
+        claim = replace(claim, states={}, constant=claim.states)
 
     def stored(sha256: Sha256) -> Evidence:
-        state = StoredStateClaim(session=account.session, instance=account.instance, step=1, vnode=vnode, sha256=sha256)
-        found = evidence(account, liar().result)
+        state = StoredStateClaim(session=claim.session, instance=claim.instance, step=1, vnode=vnode, sha256=sha256)
+        found = evidence(claim, liar().result)
         return replace(found, auditors=(), stored=(sign(ACCUSED, STORED, state.to_bytes()),))
 
     code, said = check(tmp_path, to_file(seal(stored(Sha256("b" * 64)), ORCHESTRATOR), ()))
@@ -195,7 +195,7 @@ def test_two_signed_hashes_of_one_state_prove_that_the_stored_one_is_wrong(tmp_p
         f"PROVEN WRONG: it has stored other values than it had computed: the stored state of VNode {vnode}" in said,
     ) == (0, True)
     with pytest.raises(ProtocolError, match="has stored the state that it had computed"):
-        open_sealed(seal(stored(account.after[vnode]), ORCHESTRATOR), verify)
+        open_sealed(seal(stored(claim.after[vnode]), ORCHESTRATOR), verify)
 
 
 def test_the_state_of_a_frozen_vnode_is_signed_as_it_is_stored(tmp_path: Path) -> None:
@@ -239,17 +239,17 @@ def test_the_state_of_a_frozen_vnode_is_signed_as_it_is_stored(tmp_path: Path) -
 def test_a_step_with_nan_has_one_right_result(tmp_path: Path) -> None:
     """Otherwise honest PNodes would be accused when a session diverges."""
     first, objects = honest()
-    ((way, tensors),) = first.received.items()
+    ((directed_edge, tensors),) = first.received.items()
     nan = kept(objects := dict(objects), np.full((2, 5), np.nan, np.float32).tobytes())
-    inputs = replace(first, received={way: (nan, tensors[1])})
+    inputs = replace(first, received={directed_edge: (nan, tensors[1])})
     computed = Rerun(evidence(inputs, first.result), objects).run()
     assert (computed.not_finite, computed.losses[VNodeId("loss")][0]) == ({"output"}, "nan")
     names = "states", "sent", "squares", "losses", "not_finite"
-    account = replace(inputs, **{name: getattr(computed, name) for name in names})
-    assert Account.from_bytes(account.to_bytes()) == account
-    code, said = check(tmp_path, file_of(evidence(account, first.result), objects))
+    claim = replace(inputs, **{name: getattr(computed, name) for name in names})
+    assert StepReceipt.from_bytes(claim.to_bytes()) == claim
+    code, said = check(tmp_path, file_of(evidence(claim, first.result), objects))
     assert (code, "NOT WRONG" in said) == (1, True), said
-    finite = replace(account, not_finite=frozenset())
+    finite = replace(claim, not_finite=frozenset())
     code, said = check(tmp_path, file_of(evidence(finite, first.result), objects))
     assert (code, "PROVEN WRONG" in said, "whether the gradients and weights of VNode output are" in said) == (
         0,
@@ -260,8 +260,8 @@ def test_a_step_with_nan_has_one_right_result(tmp_path: Path) -> None:
 
 def test_one_later_signature_is_enough() -> None:
     """Whoever signs only some of its steps correctly has signed those before them, too."""
-    account, _ = honest()
-    found = evidence(liar(), account.result)
+    claim, _ = honest()
+    found = evidence(liar(), claim.result)
     unsigned = replace(found.receipt, signature=bytes(64))
     after = replace(liar(), step=2, previous=liar().id)
     later = sign(ACCUSED, RECEIPT, after.to_bytes())
@@ -271,9 +271,9 @@ def test_one_later_signature_is_enough() -> None:
 
 
 def test_another_placement_is_no_proof(tmp_path: Path) -> None:
-    account, objects = honest()
-    found = evidence(account, liar().result)
-    moved = replace(found, placement={**found.placement, VNodeId("relu_0"): account.peer})
+    claim, objects = honest()
+    found = evidence(claim, liar().result)
+    moved = replace(found, placement={**found.placement, VNodeId("relu_0"): claim.peer})
     code, said = check(tmp_path, file_of(moved, objects))
     assert (code, "PROVEN" in said, "recomputing failed" in said) == (1, False, True), said
 
@@ -304,6 +304,6 @@ def test_every_changed_bit_is_noticed() -> None:
 def test_an_orchestrator_cannot_make_up_what_a_pnode_was_given(
     change: Callable[[Evidence], Evidence], reason: str
 ) -> None:
-    account, _ = honest()
+    claim, _ = honest()
     with pytest.raises(ProtocolError, match=reason):
-        open_sealed(seal(change(evidence(liar(), account.result)), ORCHESTRATOR), verify)
+        open_sealed(seal(change(evidence(liar(), claim.result)), ORCHESTRATOR), verify)

@@ -176,7 +176,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
     audit: Any = SimpleNamespace(
         interval=SimpleNamespace(state=SimpleNamespace(placement={"vnode": spot})),
         host=SimpleNamespace(peer="audited"),
-        accounts=(),
+        claims=(),
         draws=[None],
         outcomes=[AuditorOutcome(auditor=PeerId("first"), **said)],
         across=None,

@@ -19,7 +19,7 @@ from dcnr.runtime.keys import PrivateKey
 from dcnr.session.log import Author, SessionState, object_key
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
-from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome
 from tests.orchestrator.shelf import Shelf
 from tests.records import RECORD as SMALL
@@ -56,7 +56,7 @@ class Office:
 
     def keep(self, step: int, size_bytes: int = 10) -> Sha256:
         """Evidence of a wrong step, whose one tensor the auditor has stored."""
-        account = Account(
+        claim = StepReceipt(
             session=RECORD.id, peer=peer_of(ACCUSED.key), incarnation=Incarnation(boot=1, nonce="n"),
             instance=Instance(2), step=step, grad_scale=1.0, states={}, sent={},
             received={(0, Direction.FORWARD): (TENSOR,)},
@@ -64,10 +64,10 @@ class Office:
         )  # fmt: skip
         accusation = Accusation(
             state=SessionState(),
-            host=account.peer,
+            host=claim.peer,
             definition=NETWORK.definition,
             record=RECORD,
-            receipts=[sign(ACCUSED, RECEIPT, account.to_bytes())],
+            receipts=[sign(ACCUSED, RECEIPT, claim.to_bytes())],
         )
         self.store.objects[object_key(AUDIT, TENSOR)] = b"tensor"
         id = self.archive.keep(

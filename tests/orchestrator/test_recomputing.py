@@ -35,7 +35,7 @@ class Clock:
         )
         audit: Any = SimpleNamespace(
             interval=SimpleNamespace(first=1, instance=Instance(2), state=None),
-            accounts=(SimpleNamespace(received={}, grad_scale=0.5),) * STEPS,
+            claims=(SimpleNamespace(received={}, grad_scale=0.5),) * STEPS,
             microbatches=1,
             segments=1,
             host=SimpleNamespace(peer=PeerId("audited")),

@@ -341,8 +341,8 @@ PLANTED = (
     _bug(
         "of sessions that wait the youngest is placed first",
         "dcnr.orchestrator.placement.planner",
-        "oldest = min(self._to_place, key=lambda turn: turn.age)",
-        "oldest = max(self._to_place, key=lambda turn: turn.age)",
+        "oldest = min(self._to_place, key=lambda queued: queued.age)",
+        "oldest = max(self._to_place, key=lambda queued: queued.age)",
         "OlderFirst",
     ),
     _bug(

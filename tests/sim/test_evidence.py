@@ -64,7 +64,7 @@ def test_whoever_lies_leaves_complete_evidence(
     for seed in range(4, 14):
         outcome = run_seed(seed, change=lambda plan: replace(change(plan), liars=((liar, kind),)))
         assert outcome.violation == ""
-        accused = {opened.evidence.account.peer for opened in evidence(stores[-1])}
+        accused = {opened.evidence.claim.peer for opened in evidence(stores[-1])}
         assert len(accused) <= 1, f"seed {seed} has one liar"
         found += len(accused)
         if found:

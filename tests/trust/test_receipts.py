@@ -17,7 +17,7 @@ from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.draws import Draw, commitment
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
-from dcnr.trust.receipts import RECEIPT, Account, Bookkeeper
+from dcnr.trust.receipts import RECEIPT, Bookkeeper, StepReceipt
 from dcnr.trust.verdict import FAILED, PASSED, WITHHELD, AuditorOutcome, verdict
 
 KEY = PrivateKey(bytes(range(32)))
@@ -47,7 +47,7 @@ def bookkeeper() -> Bookkeeper:
     )
 
 
-def accounts(steps: int = 3, weights: str = "") -> list[Account]:
+def claims(steps: int = 3, weights: str = "") -> list[StepReceipt]:
     """Of two microbatches each."""
     books, found = bookkeeper(), []
     for step in range(5, 5 + steps):
@@ -63,8 +63,8 @@ def accounts(steps: int = 3, weights: str = "") -> list[Account]:
     return found
 
 
-def signed(found: Sequence[Account], key: PrivateKey = KEY) -> tuple[Signed, ...]:
-    return tuple(sign(key, RECEIPT, account.to_bytes()) for account in found)
+def signed(found: Sequence[StepReceipt], key: PrivateKey = KEY) -> tuple[Signed, ...]:
+    return tuple(sign(key, RECEIPT, claim.to_bytes()) for claim in found)
 
 
 def interval(receipts: Sequence[Signed]) -> IntervalReceipts:
@@ -72,7 +72,7 @@ def interval(receipts: Sequence[Signed]) -> IntervalReceipts:
 
 
 def test_an_account_has_everything_that_entered_and_left_in_the_order_of_microbatches() -> None:
-    first, second, _ = accounts()
+    first, second, _ = claims()
     assert first.received == {FORWARD: (sha("in 5 0"), sha("in 5 1"))}
     assert first.sent == {BACKWARD: (sha("out 5 0"), sha("out 5 1"))}
     assert first.states == {"a": sha("state 5")}
@@ -82,7 +82,7 @@ def test_an_account_has_everything_that_entered_and_left_in_the_order_of_microba
     # Later steps read what the one before has signed, and what never changes.
     assert (first.given, second.given) == ({"a": sha("state 4"), "frozen": ""}, {"frozen": ""})
     assert (first.previous, second.previous) == ("", first.id)
-    assert Account.from_bytes(first.to_bytes()) == first
+    assert StepReceipt.from_bytes(first.to_bytes()) == first
 
 
 def test_steps_that_end_early_wait_for_those_before_them() -> None:
@@ -93,31 +93,31 @@ def test_steps_that_end_early_wait_for_those_before_them() -> None:
     books.closed(2)
     assert not books.complete()
     books.closed(1)
-    assert [account.step for account in books.complete()] == [1, 2]
+    assert [claim.step for claim in books.complete()] == [1, 2]
 
 
 @given(st.binary(max_size=300))
 def test_bytes_that_are_no_account_are_refused(data: bytes) -> None:
     with pytest.raises(ProtocolError):
-        Account.from_bytes(data)
+        StepReceipt.from_bytes(data)
 
 
 @given(st.recursive(st.none() | st.integers() | st.text(max_size=5), lambda inner: st.lists(inner, max_size=3)))
 def test_an_account_with_a_wrong_part_is_refused_or_stays_one(part: object) -> None:
     import json
 
-    value = json.loads(accounts(1)[0].to_bytes())
+    value = json.loads(claims(1)[0].to_bytes())
     for name in value:
         try:
-            found = Account.from_bytes(json.dumps({**value, name: part}).encode())
+            found = StepReceipt.from_bytes(json.dumps({**value, name: part}).encode())
         except ProtocolError:
             continue
-        assert Account.from_bytes(found.to_bytes()) == found
+        assert StepReceipt.from_bytes(found.to_bytes()) == found
 
 
 def test_a_receipt_that_cannot_be_stored_is_refused() -> None:
     """A PNode may sign anything, and orchestrators store receipts."""
-    body = accounts(1)[0].to_bytes()
+    body = claims(1)[0].to_bytes()
     for wrong in (
         body.decode().encode("utf-16"),
         body.replace(b'"numeric_class":"', b'"numeric_class":"\\ud800'),
@@ -125,13 +125,13 @@ def test_a_receipt_that_cannot_be_stored_is_refused() -> None:
     ):
         assert wrong != body
         with pytest.raises(ProtocolError, match="malformed receipt"):
-            Account.from_bytes(wrong)
+            StepReceipt.from_bytes(wrong)
 
 
 def test_one_signature_covers_all_steps() -> None:
-    found = accounts()
+    found = claims()
     receipts = signed(found)
-    assert interval(receipts).accounts(ME, START, verify) == found
+    assert interval(receipts).claims(ME, START, verify) == found
     stranger = PrivateKey(bytes(32))
     for wrong, reason in (
         ((*receipts[:2], signed(found[2:], stranger)[0]), "wrong signature"),
@@ -140,14 +140,14 @@ def test_one_signature_covers_all_steps() -> None:
         ((receipts[0], receipts[2], receipts[2]), "in place of step 6"),
     ):
         with pytest.raises(ProtocolError, match=reason):
-            interval(wrong).accounts(ME, START, verify)
+            interval(wrong).claims(ME, START, verify)
     with pytest.raises(ProtocolError, match="something else"):
-        interval(receipts).accounts(ME, Incarnation(boot=4, nonce="n"), verify)
+        interval(receipts).claims(ME, Incarnation(boot=4, nonce="n"), verify)
 
 
 def test_two_ends_of_a_link_that_differ_are_found() -> None:
     sender, receiver = PeerId("sender"), PeerId("receiver")
-    sent, received = accounts(1)[0], accounts(1)[0]
+    sent, received = claims(1)[0], claims(1)[0]
     sent = replace(sent, sent={FORWARD: (sha("x"),)}, received={})
     received = replace(received, received={FORWARD: (sha("x"),)}, sent={})
     assert contradictions({sender: sent, receiver: received}) == []
@@ -167,8 +167,8 @@ def test_a_draw_follows_from_a_secret_that_was_fixed_before() -> None:
 
 
 def outcome(auditor: str, weights: str = "", reason: str = "", withheld: bool = False) -> AuditorOutcome:
-    found = () if reason else tuple(accounts(2, weights))
-    return AuditorOutcome(auditor=PeerId(auditor), accounts=found, reason=reason, withheld=withheld)
+    found = () if reason else tuple(claims(2, weights))
+    return AuditorOutcome(auditor=PeerId(auditor), claims=found, reason=reason, withheld=withheld)
 
 
 @pytest.mark.parametrize(
@@ -193,11 +193,11 @@ def outcome(auditor: str, weights: str = "", reason: str = "", withheld: bool = 
 def test_only_two_auditors_that_agree_can_accuse_and_one_must_be_trusted(
     claimed: str, outcomes: list[AuditorOutcome], expected: str
 ) -> None:
-    assert verdict(accounts(2, claimed), outcomes, lambda peer: peer == "trusted") == expected
+    assert verdict(claims(2, claimed), outcomes, lambda peer: peer == "trusted") == expected
 
 
 def test_the_first_difference_counts() -> None:
-    ours = accounts()
+    ours = claims()
     theirs = [ours[0], replace(ours[1], sent={}), ours[2]]
     assert first_difference(ours, theirs) == 6
     assert first_difference(ours, ours[:2]) == 0

@@ -12,18 +12,18 @@ from dcnr.protocol.frames import Direction
 from dcnr.protocol.messages import Deviation
 from dcnr.trust.tolerance import SKETCH, tolerance
 from dcnr.trust.verdict import CONSISTENT, FAILED, AuditorOutcome, verdict
-from tests.trust.test_receipts import accounts
+from tests.trust.test_receipts import claims
 
-CLAIMED = accounts(1)
+CLAIMED = claims(1)
 
 
 def auditor(name: str, error: float, place: int = 0) -> AuditorOutcome:
     """``error``: as a multiple of the tolerance; ``place``: in which direction the result differs."""
     sketch = [0.0] * SKETCH
     sketch[place] = min(error, 1e6)
-    found = accounts(1, weights=name)
+    found = claims(1, weights=name)
     return AuditorOutcome(
-        auditor=PeerId(name), accounts=tuple(found), deviations=(Deviation(error=error, sketch=tuple(sketch)),)
+        auditor=PeerId(name), claims=tuple(found), deviations=(Deviation(error=error, sketch=tuple(sketch)),)
     )
 
 

@@ -300,7 +300,7 @@ def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
     if isinstance(evidence, WrongResponse):
         subject = {"pnode": evidence.answer.peer, "answer": evidence.answer.id}
     else:
-        subject = {"pnode": evidence.account.peer, "session": evidence.account.session, "step": evidence.account.step}
+        subject = {"pnode": evidence.claim.peer, "session": evidence.claim.session, "step": evidence.claim.step}
     auditors = [other.peer for other in evidence.others]
     return {"evidence": opened.id, **subject, "auditors": auditors, "collected_by": opened.collector}
 
@@ -314,8 +314,8 @@ def _result_lines(opened: VerifiedEvidence, result: dict[str, Any]) -> list[str]
         stored, peer = False, evidence.answer.peer
         what = f"a response to a prompt of {len(evidence.answer.prompt)} tokens"
     else:
-        stored, peer = isinstance(evidence, Evidence) and bool(evidence.stored), evidence.account.peer
-        what = f"step {evidence.account.step} of session {evidence.account.session[:12]}"
+        stored, peer = isinstance(evidence, Evidence) and bool(evidence.stored), evidence.claim.peer
+        what = f"step {evidence.claim.step} of session {evidence.claim.session[:12]}"
     if stored:
         signed = "The PNode has signed two different hashes of one state."
     else:

@@ -20,7 +20,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
-from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredStateClaim
+from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
 from dcnr.trust.sums import WrongSum
@@ -112,30 +112,30 @@ class Evidence:
     # --- what it says ---------------------------------------------------------------------------------------
 
     @cached_property
-    def account(self) -> Account:
+    def claim(self) -> StepReceipt:
         """Parsed receipt of the accused PNode: the hashes of its inputs and results in the wrong step."""
-        return Account.from_bytes(self.receipt.body)
+        return StepReceipt.from_bytes(self.receipt.body)
 
     @cached_property
-    def others(self) -> tuple[Account, ...]:
+    def others(self) -> tuple[StepReceipt, ...]:
         """Parsed receipts of the auditors that recomputed the wrong step."""
-        return tuple(Account.from_bytes(receipt.body) for receipt in self.auditors)
+        return tuple(StepReceipt.from_bytes(receipt.body) for receipt in self.auditors)
 
     @cached_property
     def states(self) -> Mapping[VNodeId, Sha256]:
         """Hash of each VNode's state before the step. Empty hash = the state follows from the seed."""
-        before = Account.from_bytes(self.before[0].body).states if self.before else {}
-        return {**self.account.given, **before}
+        before = StepReceipt.from_bytes(self.before[0].body).states if self.before else {}
+        return {**self.claim.given, **before}
 
     @property
     def entered(self) -> frozenset[Sha256]:
         """Hashes of the examples and tensors that the accused PNode has received in the wrong step."""
-        return frozenset((*_each(self.account.rows), *_each(self.account.received)))
+        return frozenset((*_each(self.claim.rows), *_each(self.claim.received)))
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the step; empty if the states before it are unknown."""
-        if self.account.previous and not self.before:
+        if self.claim.previous and not self.before:
             return ()
         return tuple(sorted({sha256 for sha256 in (*self.states.values(), *self.entered) if sha256}))
 
@@ -146,35 +146,35 @@ class Evidence:
 
     def check(self, verify: Verify) -> None:
         """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part does not belong to the same step."""
-        account = self.account
-        name = f"PNode {account.peer[:12]}"
+        claim = self.claim
+        name = f"PNode {claim.peer[:12]}"
         own = (*self.before, self.receipt, *self.later)
         for before, after in pairwise(own):
-            following = Account.from_bytes(after.body)
+            following = StepReceipt.from_bytes(after.body)
             if following.previous != hashlib.sha256(before.body).hexdigest():
                 raise ProtocolError(f"the receipt of {name} for step {following.step} does not follow the one before")
         for receipt in (own[-1], *self.auditors):
-            peer = Account.from_bytes(receipt.body).peer
+            peer = StepReceipt.from_bytes(receipt.body).peer
             if not may_have(peer, receipt.key) or not is_signed(receipt, RECEIPT, verify):
                 raise ProtocolError(f"PNode {peer[:12]} has not signed the receipt that the evidence contains")
-        if account.audit:
+        if claim.audit:
             raise ProtocolError(f"the receipt of {name} is that of an audit, not of a step that it has trained")
         for other in self.others:
-            if (other.session, other.instance, other.step) != (account.session, account.instance, account.step):
+            if (other.session, other.instance, other.step) != (claim.session, claim.instance, claim.step):
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
-            if other.peer == account.peer or other.result == account.result:
+            if other.peer == claim.peer or other.result == claim.result:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
         for statement in self.stored:
             state = StoredStateClaim.from_bytes(statement.body)
             if statement.key != self.receipt.key or not is_signed(statement, STORED, verify):
                 raise ProtocolError(f"{name} has not signed what it has stored")
-            if (state.session, state.instance, state.step) != (account.session, account.instance, account.step):
+            if (state.session, state.instance, state.step) != (claim.session, claim.instance, claim.step):
                 raise ProtocolError(f"the state that {name} has stored belongs to something else")
-            if account.after.get(state.vnode, state.sha256) == state.sha256:
+            if claim.after.get(state.vnode, state.sha256) == state.sha256:
                 raise ProtocolError(f"{name} has stored the state that it had computed")
         record = Record.from_bytes(self.record)
-        if record.id != account.session or hashlib.sha256(self.trained().to_bytes()).hexdigest() != account.record:
-            raise ProtocolError(f"the recipe is not that of session {account.session[:12]}")
+        if record.id != claim.session or hashlib.sha256(self.trained().to_bytes()).hexdigest() != claim.record:
+            raise ProtocolError(f"the recipe is not that of session {claim.session[:12]}")
         if hashlib.sha256(self.definition).hexdigest() != record.network:
             raise ProtocolError(f"the definition is not that of model {record.network[:12]}")
         if self.objects not in ((), self.inputs):
@@ -182,13 +182,13 @@ class Evidence:
 
     def given_otherwise(self) -> str:
         """Names an input in which the accused PNode and an auditor differ, so that the PNode need not be at fault; '' = none."""
-        account = self.account
+        claim = self.claim
         for other in self.others:
-            if other.rows != account.rows:
+            if other.rows != claim.rows:
                 return "other rows"
-            if other.valid_targets != account.valid_targets:
+            if other.valid_targets != claim.valid_targets:
                 return "another number of valid targets"
-            if other.grad_scale != account.grad_scale:
+            if other.grad_scale != claim.grad_scale:
                 return "another clipping factor"
         return ""
 

@@ -11,7 +11,7 @@ from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.session.log import signed_to_json
-from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.signatures import Verify, is_signed, may_have
 
 
@@ -43,40 +43,44 @@ class IntervalReceipts:
     def id(self) -> Sha256:
         return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
 
-    def accounts(self, peer: PeerId, incarnation: Incarnation, verify: Verify) -> list[Account]:
+    def claims(self, peer: PeerId, incarnation: Incarnation, verify: Verify) -> list[StepReceipt]:
         """Verifies and parses a host's receipts; being a hash chain, they need only the last signature. Raises :class:`ProtocolError` if
         they do not belong to these steps, or do not form a chain."""
         if peer not in self.receipts:
             raise ProtocolError(f"PNode {peer} has not given its receipts")
         signed = self.receipts[peer]
-        accounts = [Account.from_bytes(receipt.body) for receipt in signed]
+        claims = [StepReceipt.from_bytes(receipt.body) for receipt in signed]
         if not signed or not may_have(peer, signed[-1].key) or not is_signed(signed[-1], RECEIPT, verify):
             raise ProtocolError(f"the receipt of PNode {peer} for step {self.last} has a wrong signature")
-        for step, account in enumerate(accounts, self.first):
-            identity = account.session, account.peer, account.incarnation, account.instance, account.step, account.audit
+        for step, claim in enumerate(claims, self.first):
+            identity = claim.session, claim.peer, claim.incarnation, claim.instance, claim.step, claim.audit
             if identity != (self.session, peer, incarnation, self.instance, step, ""):
                 raise ProtocolError(f"PNode {peer} has given a receipt for something else in place of step {step}")
-        for before, after in zip(signed, accounts[1:], strict=False):
+        for before, after in zip(signed, claims[1:], strict=False):
             if after.previous != hashlib.sha256(before.body).hexdigest():
                 raise ProtocolError(f"the receipt of PNode {peer} for step {after.step} does not follow the one before")
-        return accounts
+        return claims
 
 
 def contradictions(
-    accounts: Mapping[PeerId, Account], silent: Collection[PeerId] = ()
+    claims: Mapping[PeerId, StepReceipt], silent: Collection[PeerId] = ()
 ) -> list[tuple[PeerId, PeerId, int]]:
     """Returns (sender, receiver, edge) wherever two PNodes have signed different hashes for the same tensor in a step. Connections check
     every hash, so one of them lies; only an audit can tell which. ``silent``: twins, which receive like their hosts but send nothing."""
     pairs = []
-    for receiver, account in accounts.items():
-        for way, received in account.received.items():
-            for sender, other in accounts.items():
-                if sender not in (receiver, *silent) and way in other.sent and other.sent[way] != received:
-                    pairs.append((sender, receiver, way[0]))
+    for receiver, claim in claims.items():
+        for directed_edge, received in claim.received.items():
+            for sender, other in claims.items():
+                if (
+                    sender not in (receiver, *silent)
+                    and directed_edge in other.sent
+                    and other.sent[directed_edge] != received
+                ):
+                    pairs.append((sender, receiver, directed_edge[0]))
     return pairs
 
 
-def first_difference(claimed: Sequence[Account], computed: Sequence[Account]) -> int:
+def first_difference(claimed: Sequence[StepReceipt], computed: Sequence[StepReceipt]) -> int:
     """Returns the first step in which an auditor's results (``computed``, which may end early) differ from a host's; 0 = none."""
     for ours, theirs in zip(claimed, computed, strict=False):
         if ours.result != theirs.result:

@@ -1,8 +1,8 @@
-"""Receipts of pipeline-parallel training: a PNode's signed account of each step that it has computed.
+"""Receipts of pipeline-parallel training: a PNode's signed claim about each step that it has computed.
 
-An account names all inputs and outputs of the PNode in the step, mostly by hash: the examples and tensors received, the tensors sent, and
+A claim names all inputs and outputs of the PNode in the step, mostly by hash: the examples and tensors received, the tensors sent, and
 the states after the step. Accounts form a hash chain, so one signature covers all earlier steps. A tensor sent between two PNodes is in the
-accounts of both. So anybody who has these data can recompute the step without trusting a claim about the PNode's inputs.
+claims of both. So anybody who has these data can recompute the step without trusting a claim about the PNode's inputs.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ STORED = "stored state"
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
-Way = tuple[int, Direction]
+DirectedEdge = tuple[int, Direction]
 """Edge of the model with a direction: forward for activations, backward for gradients."""
 
 
-def ways(peer: PeerId, segments: tuple[Segment, ...]) -> tuple[set[Way], set[Way]]:
+def directed_edges(peer: PeerId, segments: tuple[Segment, ...]) -> tuple[set[DirectedEdge], set[DirectedEdge]]:
     """Returns the directed edges along which a host receives from other PNodes in a microbatch, and those along which it sends."""
     enters = {edge: segment.host for segment in segments for edge in segment.in_edges}
     leaves = {edge: segment.host for segment in segments for edge in segment.out_edges}
-    received: set[Way] = set()
-    sent: set[Way] = set()
+    received: set[DirectedEdge] = set()
+    sent: set[DirectedEdge] = set()
     for segment in segments:
         if segment.host == peer:
             received |= {(edge, Direction.FORWARD) for edge in segment.in_edges if leaves[edge] != peer}
@@ -48,7 +48,7 @@ def ways(peer: PeerId, segments: tuple[Segment, ...]) -> tuple[set[Way], set[Way
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Account:
+class StepReceipt:
     """Inputs and results of one step on one host: the body of a receipt. ``received`` and ``sent`` have a hash per microbatch."""
 
     session: SessionId
@@ -60,8 +60,8 @@ class Account:
     """Gradient clipping factor that the session's owner has sent."""
     states: Mapping[VNodeId, Sha256]
     """Hash of the state object of each VNode that the step has updated."""
-    received: Mapping[Way, tuple[Sha256, ...]]
-    sent: Mapping[Way, tuple[Sha256, ...]]
+    received: Mapping[DirectedEdge, tuple[Sha256, ...]]
+    sent: Mapping[DirectedEdge, tuple[Sha256, ...]]
     previous: Sha256 = Sha256("")
     """Hash of the host's receipt for the step before, which chains them; empty for the first one after a placement."""
     audit: SessionId = SessionId("")
@@ -127,12 +127,12 @@ class Account:
         return self.after, self.sent, self.squares, self.losses, self.not_finite
 
     @staticmethod
-    def from_bytes(data: bytes) -> Account:
+    def from_bytes(data: bytes) -> StepReceipt:
         """Parses the body of a receipt. Raises :class:`ProtocolError` if it is malformed or cannot be serialized again."""
         try:
             value = json.loads(data.decode())
             boot, nonce = value["incarnation"]
-            account = Account(
+            claim = StepReceipt(
                 session=SessionId(str(value["session"])),
                 peer=PeerId(str(value["peer"])),
                 incarnation=Incarnation(boot=int(boot), nonce=str(nonce)),
@@ -157,8 +157,8 @@ class Account:
                 },
                 not_finite=frozenset(VNodeId(str(v)) for v in value["not_finite"]),
             )
-            account.to_bytes()  # JSON may have numbers and characters that nobody could store.
-            return account
+            claim.to_bytes()  # JSON may have numbers and characters that nobody could store.
+            return claim
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
             raise ProtocolError(f"malformed receipt: {error}") from error
 
@@ -192,11 +192,13 @@ class StoredStateClaim:
             raise ProtocolError(f"malformed statement about a stored state: {error}") from error
 
 
-def _listed(ways: Mapping[Way, Sequence[Sha256]]) -> list[Any]:
-    return [[edge, direction.value, list(ways[edge, direction])] for edge, direction in sorted(ways)]
+def _listed(directed_edges: Mapping[DirectedEdge, Sequence[Sha256]]) -> list[Any]:
+    return [
+        [edge, direction.value, list(directed_edges[edge, direction])] for edge, direction in sorted(directed_edges)
+    ]
 
 
-def _mapped(value: Iterable[Any]) -> dict[Way, tuple[Sha256, ...]]:
+def _mapped(value: Iterable[Any]) -> dict[DirectedEdge, tuple[Sha256, ...]]:
     return {
         (int(edge), Direction(direction)): tuple(Sha256(str(sha256)) for sha256 in sha256s)
         for edge, direction, sha256s in value
@@ -204,13 +206,13 @@ def _mapped(value: Iterable[Any]) -> dict[Way, tuple[Sha256, ...]]:
 
 
 @dataclass(slots=True, kw_only=True)
-class _PendingAccount:
+class _PendingReceipt:
     closed: int = 0
     """Number of (segment, microbatch) pairs whose last task has ended."""
     grad_scale: float = 1.0
     states: dict[VNodeId, Sha256] = field(default_factory=dict)
-    received: dict[Way, dict[int, Sha256]] = field(default_factory=dict)
-    sent: dict[Way, dict[int, Sha256]] = field(default_factory=dict)
+    received: dict[DirectedEdge, dict[int, Sha256]] = field(default_factory=dict)
+    sent: dict[DirectedEdge, dict[int, Sha256]] = field(default_factory=dict)
     rows: dict[str, dict[int, Sha256]] = field(default_factory=dict)
     valid_targets: dict[VNodeId, int] = field(default_factory=dict)
     squares: dict[VNodeId, float] = field(default_factory=dict)
@@ -238,7 +240,7 @@ class Bookkeeper:
     ) -> None:
         """Starts recording after ``base_step``. ``parts``: segments times microbatches of a step. ``updated``: VNodes that every step
         updates. ``audit``: empty unless recomputing for an audit. ``given``: state hashes in the ticket."""
-        self._account = partial(Account, session=session, peer=peer, incarnation=incarnation, instance=instance)
+        self._claim = partial(StepReceipt, session=session, peer=peer, incarnation=incarnation, instance=instance)
         self._audit = audit
         self._numeric_class = numeric_class
         self._record = record
@@ -248,17 +250,17 @@ class Bookkeeper:
         self._updated = updated
         self._next = base_step + 1
         self._previous = Sha256("")
-        self._steps: dict[int, _PendingAccount] = {}
+        self._steps: dict[int, _PendingReceipt] = {}
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
         """Records the state hash of a VNode that is never updated."""
         self._constant[vnode] = sha256
 
-    def received(self, way: Way, step: int, microbatch: int, sha256: Sha256) -> None:
-        self._of(step).received.setdefault(way, {})[microbatch] = sha256
+    def received(self, directed_edge: DirectedEdge, step: int, microbatch: int, sha256: Sha256) -> None:
+        self._of(step).received.setdefault(directed_edge, {})[microbatch] = sha256
 
-    def sent(self, way: Way, step: int, microbatch: int, sha256: Sha256) -> None:
-        self._of(step).sent.setdefault(way, {})[microbatch] = sha256
+    def sent(self, directed_edge: DirectedEdge, step: int, microbatch: int, sha256: Sha256) -> None:
+        self._of(step).sent.setdefault(directed_edge, {})[microbatch] = sha256
 
     def opened(
         self, step: int, microbatch: int, rows: Mapping[str, Sha256], valid_targets: Mapping[VNodeId, int]
@@ -288,13 +290,13 @@ class Bookkeeper:
         pending.states.update(states)
         pending.not_finite.update(not_finite)
 
-    def complete(self) -> list[Account]:
+    def complete(self) -> list[StepReceipt]:
         """Returns the receipt bodies of the steps that the host has completed since the last call, in order."""
         made = []
         while (step := self._steps.get(self._next)) is not None:
             if step.closed < self._parts or step.states.keys() != self._updated:
                 break
-            account = self._account(
+            claim = self._claim(
                 step=self._next,
                 grad_scale=step.grad_scale,
                 states=step.states,
@@ -312,15 +314,15 @@ class Bookkeeper:
                 losses=_ordered(step.losses),
                 not_finite=frozenset(step.not_finite),
             )
-            made.append(account)
+            made.append(claim)
             self._given = {v: sha256 for v, sha256 in self._given.items() if v not in self._updated}
-            self._previous = account.id
+            self._previous = claim.id
             del self._steps[self._next]
             self._next += 1
         return made
 
-    def _of(self, step: int) -> _PendingAccount:
-        return self._steps.setdefault(step, _PendingAccount())
+    def _of(self, step: int) -> _PendingReceipt:
+        return self._steps.setdefault(step, _PendingReceipt())
 
 
 def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:

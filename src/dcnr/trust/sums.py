@@ -185,7 +185,7 @@ class WrongSum:
             raise ProtocolError(f"malformed evidence: {error}") from error
 
     @cached_property
-    def account(self) -> SumReceipt:
+    def claim(self) -> SumReceipt:
         """Parsed receipt of the accused PNode."""
         return SumReceipt.from_bytes(self.receipt.body)
 
@@ -197,12 +197,12 @@ class WrongSum:
     @property
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the sum."""
-        rows = (sha256 for columns in self.account.rows for sha256 in columns)
+        rows = (sha256 for columns in self.claim.rows for sha256 in columns)
         return tuple(sorted({*self.weights, *dict(self.frozen).values(), *rows, *self.claimed}))
 
     def given_otherwise(self) -> str:
         """Names an input in which the accused contributor and an auditor differ, so that it need not be at fault; '' = none."""
-        return "other rows" if any(other.rows != self.account.rows for other in self.others) else ""
+        return "other rows" if any(other.rows != self.claim.rows for other in self.others) else ""
 
     def check(self, verify: Verify) -> None:
         """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part does not belong to the same sum."""

@@ -12,7 +12,7 @@ from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.protocol.auditing import Deviation
 from dcnr.protocol.base import Signed
 from dcnr.trust.intervals import first_difference
-from dcnr.trust.receipts import Account
+from dcnr.trust.receipts import StepReceipt
 
 Finding = TypeVar("Finding")
 
@@ -40,7 +40,7 @@ class AuditorOutcome:
     """One auditor's result: its parsed receipts, up to the first step that differs, or the ``reason`` why it could not compute them."""
 
     auditor: PeerId
-    accounts: tuple[Account, ...] = ()
+    claims: tuple[StepReceipt, ...] = ()
     receipts: tuple[Signed, ...] = ()
     reason: str = ""
     withheld: bool = False
@@ -58,11 +58,11 @@ class AuditorOutcome:
 
 
 def verdict(
-    claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
+    claimed: Sequence[StepReceipt], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> str:
     """Returns the result of an audit by the rule of :func:`decided`; '' = another auditor is needed. ``outcomes`` are all of the audited
     numeric class, or all of others, which agree within the tolerance. Withheld data, too, must be reported by a trusted auditor."""
-    computed = [outcome for outcome in outcomes if outcome.accounts]
+    computed = [outcome for outcome in outcomes if outcome.claims]
     if not computed:
         return WITHHELD if is_withheld(outcomes) and any(is_trusted(o.auditor) for o in outcomes if o.withheld) else ""
     result = decided(computed, lambda one: _differs(claimed, one), _agree, lambda outcome: is_trusted(outcome.auditor))
@@ -91,10 +91,10 @@ def decided(
 
 
 def contradicts(
-    claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
+    claimed: Sequence[StepReceipt], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> PeerId:
     """Returns a trusted auditor whose result differs from the host's, unless a trusted one confirms that; else ''. Alone, it is no proof."""
-    trusted = [outcome for outcome in outcomes if outcome.accounts and is_trusted(outcome.auditor)]
+    trusted = [outcome for outcome in outcomes if outcome.claims and is_trusted(outcome.auditor)]
     return trusted[0].auditor if trusted and all(_differs(claimed, outcome) for outcome in trusted) else PeerId("")
 
 
@@ -103,10 +103,10 @@ def is_withheld(outcomes: Sequence[AuditorOutcome]) -> bool:
     return sum(outcome.withheld or outcome.late for outcome in outcomes) >= 2
 
 
-def _differs(claimed: Sequence[Account], outcome: AuditorOutcome) -> bool:
+def _differs(claimed: Sequence[StepReceipt], outcome: AuditorOutcome) -> bool:
     if outcome.deviations:
         return not all(deviation.error <= 1 for deviation in outcome.deviations)
-    return first_difference(claimed, outcome.accounts) > 0
+    return first_difference(claimed, outcome.claims) > 0
 
 
 def _agree(one: AuditorOutcome, other: AuditorOutcome) -> bool:
@@ -114,7 +114,7 @@ def _agree(one: AuditorOutcome, other: AuditorOutcome) -> bool:
     if one.deviations:
         pairs = zip(one.deviations, other.deviations, strict=True)
         return all(dist(ours.sketch, theirs.sketch) <= 1 for ours, theirs in pairs)
-    last, another = one.accounts[-1], other.accounts[-1]
+    last, another = one.claims[-1], other.claims[-1]
     return last.step == another.step and last.result == another.result
 
 

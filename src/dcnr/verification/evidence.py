@@ -46,7 +46,7 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
         if not (evidence.portable and isinstance(evidence, WrongSum)):
             raise
         report = recomputed(False)  # This machine may lack the portable kernels.
-    numeric_class = evidence.account.numeric_class
+    numeric_class = evidence.claim.numeric_class
     if isinstance(evidence, WrongSum) and "distance" in report:
         return _judge_distance(evidence, report["distance"], report["may_be_rounding"])
     if report["numeric_class"] != numeric_class:
@@ -59,7 +59,7 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
 
 def _judge_distance(evidence: WrongSum, distance: float, may_be_rounding: bool) -> dict[str, Any]:
     """Returns the verdict on a sum of a mixed session, from its ``distance`` to this machine's as a multiple of the tolerance."""
-    claimed, apart = evidence.account, f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
+    claimed, apart = evidence.claim, f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
     if not may_be_rounding:
         return {"result": WRONG, "differences": [apart], "distance": distance}
     if evidence.claimed and not any(other.shares_bits(claimed) for other in evidence.others):

@@ -32,7 +32,7 @@ from dcnr.roles.child import json_lines
 from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable, trimmed_to
 from dcnr.trust.evidence import Evidence, from_file
-from dcnr.trust.receipts import Account
+from dcnr.trust.receipts import StepReceipt
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
 from dcnr.verification.evidence_sum import summed_again
@@ -48,7 +48,7 @@ class Rerun:
         from dcnr.compute.executor import TorchExecutor
 
         record = evidence.trained()
-        self._account = account = evidence.account
+        self._claim = claim = evidence.claim
         self._objects = objects
         self.network = network = record.computed(analyse(from_canonical_json(evidence.definition)))
         self._microbatches, self._rows_each = record.recipe.microbatches, record.recipe.rows
@@ -56,38 +56,38 @@ class Rerun:
         self._table = CountedTable(TorchBackend())
         self._executor = TorchExecutor(self._table)
         self._out: list[Effect] = []
-        self._computed: Account | None = None
+        self._computed: StepReceipt | None = None
         self._host = PipelineHost(
             tickets=m.Tickets(
                 session=SessionId(f"{AUDIT}check"),
                 epoch=Epoch(0),
                 owner=NOBODY,
-                instance=account.instance,
+                instance=claim.instance,
                 network=record.network,
                 definition=b"",
                 record=b"",
                 placement=tuple(m.Location(vnode=v, peer=peer) for v, peer in evidence.placement.items()),
                 neighbours=(),
                 window=self._microbatches,
-                base_step=account.step - 1,
+                base_step=claim.step - 1,
                 states=tuple(
                     m.StateRef(vnode=v, sha256=sha256, size_bytes=0, token="") for v, sha256 in evidence.states.items()
                 ),
                 rows=record.recipe.rows,
-                trained=account.session,
+                trained=claim.session,
                 receipts=True,
             ),
             network=network,
             recipe=record.recipe,
-            me=account.peer,
-            incarnation=account.incarnation,
+            me=claim.peer,
+            incarnation=claim.incarnation,
             ids=Ids(),
             limits=LIMITS,
             out=self._out,
             sign=lambda purpose, body: m.Signed(body=body, key=b"", signature=b""),
         )
 
-    def run(self) -> Account:
+    def run(self) -> StepReceipt:
         """Recomputes the step, and returns the hashes and losses that a PNode signs. Raises :class:`ComputeError` for missing inputs."""
         for microbatch in range(self._microbatches):
             self._begin(microbatch)
@@ -104,22 +104,22 @@ class Rerun:
     def _begin(self, microbatch: int) -> None:
         """Feeds the recomputing pipeline stage the examples and tensors that the accused PNode had received for a microbatch."""
         self._microbatch = microbatch
-        account = self._account
+        claim = self._claim
         common: dict[str, Any] = {
             "session": self._host.session,
             "epoch": Epoch(0),
-            "instance": account.instance,
-            "step": account.step,
+            "instance": claim.instance,
+            "step": claim.step,
             "microbatch": microbatch,
         }
-        if account.rows:
-            rows = m.RowsRef(dataset=DatasetId(""), split="", context=0, rows=(), columns=tuple(account.rows), token="")
-            counts = tuple(m.CostTargets(vnode=v, count=count) for v, count in account.valid_targets.items())
+        if claim.rows:
+            rows = m.RowsRef(dataset=DatasetId(""), split="", context=0, rows=(), columns=tuple(claim.rows), token="")
+            counts = tuple(m.CostTargets(vnode=v, count=count) for v, count in claim.valid_targets.items())
             self._host.inputs.open(m.OpenMicrobatch(**common, rows=(rows,), valid_targets=counts))
-        if account.received:
+        if claim.received:
             tensors = tuple(
                 m.KeptTensor(edge=edge, direction=direction, sha256=hashes[microbatch])
-                for (edge, direction), hashes in account.received.items()
+                for (edge, direction), hashes in claim.received.items()
             )
             self._host.inputs.feed(m.Feed(**common, tensors=tensors, keeper=NOBODY, addresses=(), token=""))
 
@@ -129,21 +129,21 @@ class Rerun:
             case Download(id=id, sha256=sha256):
                 host.loading.downloaded(id, self._table.put(self._objects[sha256]), False)
             case Fetch(id=id):
-                host.inputs.fetched(id, tuple(self._rows(column) for column in self._account.rows))
+                host.inputs.fetched(id, tuple(self._rows(column) for column in self._claim.rows))
             case FetchRetained(id=id, tensors=tensors, trimmed=trimmed):
                 host.inputs.fetched(id, tuple(self._tensor(ref, trimmed=trimmed) for ref in tensors))
             case Release(handles=handles):
                 for handle in handles:
                     self._table.release(handle)
             case Send(message=m.StepSummaries(step=step)):
-                scale = self._account.grad_scale
+                scale = self._claim.grad_scale
                 host.optimizer_step.close(
                     m.StepClose(
                         session=host.session, epoch=Epoch(0), instance=host.instance, step=step, grad_scale=scale
                     )
                 )
             case Send(message=m.Receipt(receipt=receipt)):
-                self._computed = Account.from_bytes(receipt.body)
+                self._computed = StepReceipt.from_bytes(receipt.body)
             case Send(message=m.TaskFailed(reason=reason)) | Send(message=m.TaskAnswer(accepted=False, reason=reason)):
                 raise ComputeError(f"the step cannot be computed from this evidence: {reason}")
             case _:
@@ -156,7 +156,7 @@ class Rerun:
         specs = {entry.column: (entry.dtype, entry.shape) for entry in definition.inputs}
         specs |= {cost.target: (target.dtype, target.shape) for cost, target in costs}
         dtype, shape = specs[column]
-        sha256 = self._account.rows[column][self._microbatch]
+        sha256 = self._claim.rows[column][self._microbatch]
         return self._tensor(TensorRef(handle=Handle(0), shape=(self._rows_each, *shape), dtype=dtype, digest=sha256))
 
     def _tensor(self, ref: TensorRef, *, trimmed: bool = False) -> TensorRef:
@@ -170,7 +170,7 @@ class Rerun:
         return replace(ref, handle=self._table.put(tensor))
 
 
-def differences(claimed: Account, computed: Account, network: Network) -> list[str]:
+def differences(claimed: StepReceipt, computed: StepReceipt, network: Network) -> list[str]:
     """Lists a PNode's signed results of a step that differ when recomputed. Raises :class:`ComputeError` if they cover other VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
         raise ComputeError("the evidence names other VNodes than the PNode has signed")
@@ -252,12 +252,12 @@ def check(path: Path, threads: int, portable: bool = False) -> dict[str, object]
         return summed_again(evidence, objects, portable)
     from dcnr.compute.environment import adopt_class
 
-    numeric_class = adopt_class(evidence.account.numeric_class, evidence.threads, evidence.portable)
-    if numeric_class != evidence.account.numeric_class:
+    numeric_class = adopt_class(evidence.claim.numeric_class, evidence.threads, evidence.portable)
+    if numeric_class != evidence.claim.numeric_class:
         return {"numeric_class": numeric_class}
     rerun = Rerun(evidence, objects)
     computed = rerun.run()
-    return {"numeric_class": numeric_class, "differences": differences(evidence.account, computed, rerun.network)}
+    return {"numeric_class": numeric_class, "differences": differences(evidence.claim, computed, rerun.network)}
 
 
 @json_lines

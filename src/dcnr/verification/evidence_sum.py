@@ -41,7 +41,7 @@ class _Objects:
 def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable: bool) -> dict[str, object]:
     """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences; otherwise,
     for a mixed session, the distance as a multiple of the tolerance. Raises :class:`ComputeError` if the evidence does not suffice."""
-    claimed, record = evidence.account, Record.from_bytes(evidence.record)
+    claimed, record = evidence.claim, Record.from_bytes(evidence.record)
     numeric_class = environment.adopt_class(claimed.numeric_class, 1, portable)
     if numeric_class != claimed.numeric_class and not record.recipe.mixed:
         return {"numeric_class": numeric_class}

@@ -35,7 +35,7 @@ from dcnr.session.notices import NOTICES
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import weights_key
-from dcnr.trust.receipts import Account
+from dcnr.trust.receipts import StepReceipt
 
 OnEntry = Callable[[str, int, str], None]
 _ANSWER_US = 1_000_000
@@ -178,8 +178,8 @@ class WorldChecker:
                 for done in (message,) if isinstance(message, m.Done) else message.done:
                     self.of(message.session).done(done)
         elif isinstance(message, m.Receipt) and message.session.startswith(AUDIT):
-            account = Account.from_bytes(message.receipt.body)
-            self.recomputed += len(account.states) + sum(map(len, account.sent.values()))
+            claim = StepReceipt.from_bytes(message.receipt.body)
+            self.recomputed += len(claim.states) + sum(map(len, claim.sent.values()))
         elif isinstance(message, m.MoveRefused):
             self._liveness.move_refused(process, message.session)
         elif isinstance(message, m.Drain):

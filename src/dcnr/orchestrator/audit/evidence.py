@@ -32,7 +32,7 @@ from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
 from dcnr.trust.draws import Draw
 from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
-from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
 from dcnr.trust.verdict import AuditorOutcome
@@ -78,13 +78,13 @@ class EvidenceArchive:
         the auditors may have stored the objects."""
         effects, state = self._effects, accusation.state
         assert effects.signer is not None
-        account = Account.from_bytes(accusation.receipts[-1].body)
-        session = account.session
-        spots = {v: account.peer if peer == accusation.host else peer for v, peer in state.spots().items()}
-        threads, portable = self._settings(account.numeric_class)
+        claim = StepReceipt.from_bytes(accusation.receipts[-1].body)
+        session = claim.session
+        spots = {v: claim.peer if peer == accusation.host else peer for v, peer in state.spots().items()}
+        threads, portable = self._settings(claim.numeric_class)
         evidence = Evidence(
             receipt=accusation.receipts[-1],
-            before=tuple(accusation.receipts[:-1]) if account.previous else (),
+            before=tuple(accusation.receipts[:-1]) if claim.previous else (),
             later=self._needed(accusation),
             auditors=tuple(accusation.others),
             record=accusation.record.to_bytes(),
@@ -99,7 +99,7 @@ class EvidenceArchive:
         try:
             evidence.check(effects.verify)
         except ProtocolError as error:
-            effects.emit("evidence_refused", session, {"peer": account.peer, "reason": str(error)})
+            effects.emit("evidence_refused", session, {"peer": claim.peer, "reason": str(error)})
             self.discard(outcomes)
             return Sha256("")
         stored = {sha256: (outcome.audit, size) for outcome in outcomes for sha256, size in outcome.stored.items()}

@@ -15,7 +15,7 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 from dcnr.trust.ledger import SettledWork
-from dcnr.trust.receipts import Account
+from dcnr.trust.receipts import StepReceipt
 from dcnr.trust.verdict import GONE, OBSTACLES, UNAUDITED, AuditorOutcome, contradicts
 
 TRAINING_FLOPS = 3
@@ -52,16 +52,14 @@ class AuditFindings:
         """Stores the evidence that a PNode's result of ``step`` is wrong. ``receipts``: that PNode's, for all audited steps."""
         interval, number = audit.interval, step - audit.interval.first
         known = [interval.before[peer]] if peer in interval.before else []
-        claimed = Account.from_bytes(receipts[number].body).result
+        claimed = StepReceipt.from_bytes(receipts[number].body).result
         accusation = Accusation(
             state=interval.state,
             host=audit.host.peer,
             definition=self._context.written.definition,
             receipts=[*known, *receipts[: number + 1]][-2:],
             later=receipts[number + 1 :],
-            others=[
-                o.receipts[number] for o in outcomes if o.accounts[number:] and o.accounts[number].result != claimed
-            ],
+            others=[o.receipts[number] for o in outcomes if o.claims[number:] and o.claims[number].result != claimed],
             record=self._context.session.record,
             draws=audit.draws,
             frozen=self._context.network.frozen,
@@ -177,7 +175,7 @@ class AuditFindings:
         host from ``step`` on: then the host is excluded, but not accused. Or the states before the steps were lost: then the session rolls
         back to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
-        if not is_trusted(peer) and (by := contradicts(audit.accounts, audit.outcomes, is_trusted)):
+        if not is_trusted(peer) and (by := contradicts(audit.claims, audit.outcomes, is_trusted)):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
             return replace(self.proven(interval, peer, step, reason), peer=PeerId(""))
         without = [outcome.auditor for outcome in audit.outcomes if outcome.gone]
@@ -213,7 +211,7 @@ class AuditFindings:
             self._auditors.suspect(sender, receiver)
 
     def part(self, one: PeerId, other: PeerId) -> None:
-        """Keeps two PNodes apart for some time and audits both more often, because nobody can say which of them is wrong."""
+        """Separates two PNodes for some time and audits both more often, because nobody can say which of them is wrong."""
         until = Instant(self._effects.now + self._effects.limits.pair_memory_s)
         self._effects.nodes.parted[frozenset({one, other})] = until
         self._auditors.suspect(one, other)

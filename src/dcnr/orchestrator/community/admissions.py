@@ -289,8 +289,8 @@ class Admissions:
         if beginning:
             if not infos:
                 raise UnknownName(f"invite {beginning!r} is damaged in the store: make a new one")
-            places = [_slot_key(ids[0], number) for number in range(1, infos[0].joined + 1)]
-            machines = [PeerId((data or b"").decode(errors="replace")) for data in await self._read_all(places)]
+            slot_keys = [_slot_key(ids[0], number) for number in range(1, infos[0].joined + 1)]
+            machines = [PeerId((data or b"").decode(errors="replace")) for data in await self._read_all(slot_keys)]
             infos = [replace(infos[0], machines=tuple(machines))]
         return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(infos))
 

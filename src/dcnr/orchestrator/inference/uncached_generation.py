@@ -40,7 +40,7 @@ class GenerateRequest(QueuedRequest):
 
 
 class UncachedGeneration(RequestQueue[GenerateRequest]):
-    """Generates text from one checkpoint. Requests take turns token by token, so that a long one does not block short ones."""
+    """Generates text from one checkpoint. Requests are served round-robin, token by token, so that a long one does not block short ones."""
 
     may_change_checkpoint = True
 

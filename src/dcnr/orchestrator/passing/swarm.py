@@ -113,9 +113,9 @@ class Swarm:
         self._to_local, self._to_direct, self._to_others = origin(sent=Counter()), origin(sent=sent), origin(sent=sent)
         """The origin's uploads to PNodes of its own machine, which cost no uplink, to directly reachable ones, and to the others."""
         self._hungry: tuple[dict[_Member, None], dict[_Member, None]] = {}, {}
-        """The PNodes that could start a download, in turns: those that will pass the piece on, and the others."""
+        """The PNodes that could start a download, in round-robin order: those that will pass the piece on, and the others."""
         self._idle: dict[_Member, None] = {}
-        """The PNodes that could start an upload, in turns."""
+        """The PNodes that could start an upload, in round-robin order."""
         self._copies: Counter[int] = Counter()
         """Number of downloads that were ordered, by piece, as a measure of rarity."""
 
@@ -197,7 +197,7 @@ class Swarm:
         """Finds recipients for the free upload slots of a PNode."""
         while source in self._idle:
             has = source.has
-            able = (each for turn in self._hungry for each in turn if each.lacks & has and each.can_read(source))
+            able = (each for queue in self._hungry for each in queue if each.lacks & has and each.can_read(source))
             if (member := next(able, None)) is None:
                 return
             self._begin(member, self._rarest(member.lacks & has), source)
@@ -297,12 +297,12 @@ class Swarm:
         return member in self._hungry[0] or member in self._hungry[1]
 
     def _file(self, member: _Source) -> None:
-        """Moves a PNode to the end of the turns for which it is ready, after a change."""
+        """Moves a PNode to the end of the queues for which it is ready, after a change."""
         if not isinstance(member, _Member):
             return
         member.lacks = member.wants & ~member.has & ~sum(1 << piece for piece in member.orders)
-        for turn in (*self._hungry, self._idle):
-            turn.pop(member, None)
+        for queue in (*self._hungry, self._idle):
+            queue.pop(member, None)
         if member.lacks and len(member.orders) < (1 if member.failures else _DOWNLOADS):
             self._hungry[not member.route.direct or member.failures > 0][member] = None
         if member.has and member.route.serves and member.sending < member.slots:

@@ -1,4 +1,4 @@
-"""Answers requests about votes: opens and closes them, draws held-out questions, and logs ballots."""
+"""Answers requests about votes: opens and closes them, draws held-out prompts, and logs ballots."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
 
 _DRAWS = 200
-"""Held-out questions that are tried for a ballot: twice the largest quota."""
+"""Held-out prompts that are tried for a ballot: twice the largest quota."""
 
 
 class Voting:

@@ -79,8 +79,8 @@ class PipelineParallel(Strategy):
             case m.TaskAnswer() if message.instance == session.state.instance:
                 self._microbatches.answered(peer, message)
             case m.Receipt() if peer in session.participants():
-                if (account := session.audits.receipt(peer, message)) is not None:
-                    self._twins.receipt(peer, message.step, account)
+                if (claim := session.audits.receipt(peer, message)) is not None:
+                    self._twins.receipt(peer, message.step, claim)
 
     def intercepts(self, peer: PeerId, report: m.Message) -> bool:
         return self._session.audits.report(peer, report) or self._twins.report(peer, report)

@@ -42,7 +42,7 @@ async def plan(effects: Effects, problem: Problem) -> Placement | str:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Turn:
+class _QueuedSession:
     """A session that waits for its placement to be computed."""
 
     age: Age
@@ -60,30 +60,30 @@ class Planner:
         """The web servers of each remote dataset, from which PNodes may read it directly."""
         self._fills: dict[tuple[DatasetId, int], Fill] = {}
         """What remains after trimming the padding, by chat dataset and examples per microbatch."""
-        self._to_place: list[_Turn] = []
+        self._to_place: list[_QueuedSession] = []
         self._placing = False
         """Whether a placement for a waiting session is being computed."""
 
     async def placement(self, age: Age, problem: Callable[[], Problem]) -> tuple[Problem, Placement | str]:
-        """Runs the placement search for a session, one at a time and oldest first; ``problem`` is built when its turn comes. The next turn
+        """Runs the placement search for a session, one at a time and oldest first; ``problem`` is built when the search starts. The next one
         begins only when the calling flow waits again, so that it can reserve memory first."""
-        turn = _Turn(age=age, problem=problem)
+        queued = _QueuedSession(age=age, problem=problem)
 
         def ask(then: Callable[[tuple[Problem, Placement | str]], None]) -> None:
-            turn.then = then
-            self._to_place.append(turn)
+            queued.then = then
+            self._to_place.append(queued)
             self._place_oldest()
 
         try:
             return await Asked[tuple[Problem, Placement | str]](ask)
         finally:
-            if turn in self._to_place:  # The flow was stopped.
-                self._to_place.remove(turn)
+            if queued in self._to_place:  # The flow was stopped.
+                self._to_place.remove(queued)
 
     def _place_oldest(self) -> None:
         if self._placing or not self._to_place:
             return
-        oldest = min(self._to_place, key=lambda turn: turn.age)
+        oldest = min(self._to_place, key=lambda queued: queued.age)
         self._to_place.remove(oldest)
         problem = oldest.problem()
         self._placing = True

@@ -17,7 +17,7 @@ class UnitLink:
     bytes: int = 0
     """Bytes per microbatch, gradients included."""
     kept_bytes: int = 0
-    """Bytes that this group of VNodes needs to buffer the connection's tensors for all microbatches in flight, if the two are apart."""
+    """Bytes that this group of VNodes needs to buffer the connection's tensors for all microbatches in flight, if it crosses PNodes."""
     kept_there_bytes: int = 0
     """Bytes that the other group of VNodes needs to buffer the connection's tensors, if the two are on different PNodes."""
 

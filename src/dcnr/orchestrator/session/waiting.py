@@ -20,7 +20,7 @@ def why_it_waits(
 ) -> str:
     """The reason why a session waits: what the placement lacks (``planned``), which PNodes it cannot use, who holds their memory, and which
     have refused it. ``excluded``: PNodes that the session has excluded because of their results."""
-    limits, apart = effects.limits, effects.nodes.weaker_of_parted(excluded, cut_off=False)
+    limits, partitioned = effects.limits, effects.nodes.weaker_of_parted(excluded, cut_off=False)
     here = {peer: node for peer, node in effects.nodes.items() if node.usable}
     unused = []
     for peer, node in here.items():
@@ -33,7 +33,7 @@ def why_it_waits(
                 f"{name} gets nothing of this session for up to {limits.quarantine_first_s / 60:g} min, because others have contradicted "
                 "it, it could not show its work, or it has failed repeatedly"
             )
-        elif peer in apart:
+        elif peer in partitioned:
             unused.append(
                 f"{name} is not used for up to {limits.pair_memory_s / 60:g} min, because another one has contradicted it"
             )

@@ -9,7 +9,7 @@ from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.machine import Retain, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment, Sign
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, StoredStateClaim, Way
+from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, DirectedEdge, StoredStateClaim
 
 
 class Receipts:
@@ -41,10 +41,10 @@ class Receipts:
         """Records for the receipts the hash of a state that is never updated; for a frozen VNode, that of its release's object."""
         self._books.loaded(vnode, sha256)
 
-    def received(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+    def received(self, directed_edge: DirectedEdge, step: int, microbatch: int, tensor: TensorRef) -> None:
         if self._sign is None:
             return
-        self._books.received(way, step, microbatch, Sha256(tensor.digest or ""))
+        self._books.received(directed_edge, step, microbatch, Sha256(tensor.digest or ""))
         if not self._host.temporary:
             self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
 
@@ -59,9 +59,9 @@ class Receipts:
             {cost.vnode: cost.count for cost in message.valid_targets},
         )
 
-    def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+    def sent(self, directed_edge: DirectedEdge, step: int, microbatch: int, tensor: TensorRef) -> None:
         if self._sign is not None:
-            self._books.sent(way, step, microbatch, Sha256(tensor.digest or ""))
+            self._books.sent(directed_edge, step, microbatch, Sha256(tensor.digest or ""))
 
     def loss(self, step: int, microbatch: int, cost: VNodeId, loss: float) -> None:
         if self._sign is not None:
@@ -92,9 +92,9 @@ class Receipts:
         if self._sign is None:
             return
         host = self._host
-        for account in self._books.complete():
-            signed = self._sign(RECEIPT, account.to_bytes())
-            receipt = m.Receipt(session=host.session, instance=host.instance, step=account.step, receipt=signed)
+        for claim in self._books.complete():
+            signed = self._sign(RECEIPT, claim.to_bytes())
+            receipt = m.Receipt(session=host.session, instance=host.instance, step=claim.step, receipt=signed)
             self._unsettled.append(receipt)
             host.out.append(Send(peer=host.owner, message=receipt))
 

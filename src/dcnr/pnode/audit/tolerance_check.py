@@ -13,7 +13,7 @@ from dcnr.pnode import tasks
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import Way
+from dcnr.trust.receipts import DirectedEdge
 
 Tensors = tuple[TensorRef, ...]
 
@@ -23,18 +23,18 @@ class TensorComparer:
 
     def __init__(self, host: Assignment) -> None:
         self._host = host
-        self._sent: dict[tuple[Way, int, int], TensorRef] = {}
+        self._sent: dict[tuple[DirectedEdge, int, int], TensorRef] = {}
         """The auditor's own outputs that wait on disk for a comparison, by ((edge, direction), step, microbatch). They have no handles."""
         self._reading: dict[int, Callable[[Tensors | Unavailable], None]] = {}
         self._begun = 0
         self._held: dict[int, Tensors] = {}
         """The audited PNode's and the auditor's tensors that each running comparison holds in memory, by the comparison's number."""
 
-    def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+    def sent(self, directed_edge: DirectedEdge, step: int, microbatch: int, tensor: TensorRef) -> None:
         """Retains a tensor that the auditor has computed, for a later comparison."""
         if self._host.tickets.compared:
             self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
-            self._sent[way, step, microbatch] = replace(tensor, handle=Handle(0))
+            self._sent[directed_edge, step, microbatch] = replace(tensor, handle=Handle(0))
 
     def compare(self, message: m.Compare) -> None:
         """Starts comparing an audited PNode's outputs with the auditor's. Ignored if the ticket did not ask to retain the latter."""

@@ -16,7 +16,7 @@ from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.optimizer_step import OptimizerStep
 from dcnr.pnode.pipeline.stage import StageScheduler
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import ways
+from dcnr.trust.receipts import directed_edges
 
 
 class PipelineHost(Host):
@@ -25,7 +25,7 @@ class PipelineHost(Host):
     def __post_init__(self) -> None:
         super().__post_init__()
         self.comparisons = TensorComparer(self)
-        watched = ways(self.me, self.all_segments)[0] if self.receipts.wanted and not self.auditing else ()
+        watched = directed_edges(self.me, self.all_segments)[0] if self.receipts.wanted and not self.auditing else ()
         self.anomalies = AnomalyDetector(self, watched, self.recipe.microbatches)
         self.snapshots = SnapshotWriter(self, self.receipts)
         self.loading = StateLoader(self, self.receipts, self._loaded)

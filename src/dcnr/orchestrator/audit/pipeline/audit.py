@@ -12,7 +12,7 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
-from dcnr.trust.receipts import Account, Way
+from dcnr.trust.receipts import DirectedEdge, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome
 
 
@@ -87,10 +87,10 @@ class Audit:
     interval: Interval
     host: m.Neighbour
     """The audited PNode, which keeps what it has received."""
-    accounts: tuple[Account, ...]
+    claims: tuple[StepReceipt, ...]
     """The parsed receipts of the audited PNode, by step."""
     receipts: Sequence[m.Signed]
-    """The signed receipts from which ``accounts`` were parsed."""
+    """The signed receipts from which ``claims`` were parsed."""
     ticket: m.Tickets
     """The audited PNode's ticket, with the states before the first step."""
     segments: int
@@ -101,7 +101,7 @@ class Audit:
     """How long the session has needed for these steps, by the clock of its owner. The audited PNode cannot shorten it."""
     draws: Sequence[Draw]
     outcomes: list[AuditorOutcome] = field(default_factory=list)
-    across: Mapping[Way, TensorReceiver] | None = None
+    across: Mapping[DirectedEdge, TensorReceiver] | None = None
     """For an audit by another numeric class, because none of the host's is available: who received each tensor that the host sent."""
     obstacle: str = ""
     """Why the audit has no result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""

@@ -20,7 +20,7 @@ from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
 from dcnr.trust.ledger import SettledWork
-from dcnr.trust.receipts import Account, ways
+from dcnr.trust.receipts import StepReceipt, directed_edges
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_withheld, last_receipts
 
 
@@ -85,15 +85,15 @@ class Audits:
         if self.wanted:
             self._checks.done(step, losses)
 
-    def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
+    def receipt(self, peer: PeerId, message: m.Receipt) -> StepReceipt | None:
         """Handles a receipt of a host or twin, and returns it parsed; ``None`` = it is not needed, or malformed."""
-        account = self._intervals.receipt(peer, message)
-        if account is not None:
+        claim = self._intervals.receipt(peer, message)
+        if claim is not None:
             for stored in self._intervals.stored_before(peer, message.step):
                 self.contradicts(peer, stored)
             self._audit_next()
             self._disagreements.wake_up()
-        return account
+        return claim
 
     def late_receipt(self, peer: PeerId, message: m.Receipt) -> None:
         """Handles a receipt from a host of an earlier placement."""
@@ -125,9 +125,9 @@ class Audits:
         if not self.wanted or message.instance != state.instance or peer not in hosts:
             return
         segments = self._context.segments(state)
-        way = message.edge, message.direction
-        senders = [host for host in state.spots().values() if way in ways(host, segments)[1]]
-        if not senders or way not in ways(hosts[peer], segments)[0] or senders[0] in suspected:
+        directed_edge = message.edge, message.direction
+        senders = [host for host in state.spots().values() if directed_edge in directed_edges(host, segments)[1]]
+        if not senders or directed_edge not in directed_edges(hosts[peer], segments)[0] or senders[0] in suspected:
             return
         sender = senders[0]
         suspected |= {sender, peer}
@@ -162,25 +162,25 @@ class Audits:
         """Audits the hosts that the lottery selects for a range of steps, one after another, so that a few PNodes can audit each other."""
         for peer in sorted(interval.hosts):
             self._context.peer_snapshots.admit(peer)
-        accounts = self._accounts(interval, signed)
+        claims = self._claims(interval, signed)
         draws = await self._auditors.draws.draw(signed)
         if not interval.withdrawn and not self._intervals.ended:
-            audits = self._drawn(interval, signed, accounts, draws)
+            audits = self._drawn(interval, signed, claims, draws)
             while audits and (interval.reporter is None or interval.wrong is None):
                 audit = audits.pop()
                 self._decided(audit, await self._verdicts.of_host(audit))
         self._settle(interval, signed)
 
-    def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
+    def _claims(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[StepReceipt, ...]]:
         """Parses and checks the receipts of each host. Hosts whose receipts are invalid are left out."""
         segments = self._context.segments(interval.state)
-        by_peer: dict[PeerId, tuple[Account, ...]] = {}
+        by_peer: dict[PeerId, tuple[StepReceipt, ...]] = {}
         for peer, host in interval.hosts.items():
             try:
-                accounts = signed.accounts(peer, host.incarnation, self._effects.verify)
-                self._checks.check(interval, peer, accounts, peer, segments)
+                claims = signed.claims(peer, host.incarnation, self._effects.verify)
+                self._checks.check(interval, peer, claims, peer, segments)
                 if peer in self._intervals.first_hosts:
-                    self._checks.check_reports(peer, accounts)
+                    self._checks.check_reports(peer, claims)
             except ProtocolError as error:
                 self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
                 interval.checked.pop(peer, None)
@@ -192,10 +192,10 @@ class Audits:
                     findings = self._findings
                     self._wrong(interval, findings.paused(interval, peer) or findings.not_shown(interval, peer))
                 continue
-            by_peer[peer] = tuple(accounts)
-            interval.checked[peer] = accounts[-1].id
+            by_peer[peer] = tuple(claims)
+            interval.checked[peer] = claims[-1].id
         for number, step in enumerate(interval.steps):
-            if different := contradictions({peer: accounts[number] for peer, accounts in by_peer.items()}):
+            if different := contradictions({peer: claims[number] for peer, claims in by_peer.items()}):
                 self._wrong(interval, self._findings.contradiction(interval, step, different))
                 return {}
         return by_peer
@@ -204,26 +204,26 @@ class Audits:
         self,
         interval: Interval,
         signed: IntervalReceipts,
-        accounts: Mapping[PeerId, tuple[Account, ...]],
+        claims: Mapping[PeerId, tuple[StepReceipt, ...]],
         draws: Sequence[Draw],
     ) -> list[Audit]:
         """Returns the audits of the hosts that the lottery has selected, to be run from the end of the list."""
         audits, reporter = [], interval.reporter
         if reporter is not None:
-            self._compare_with_report(interval, accounts, reporter)
+            self._compare_with_report(interval, claims, reporter)
         for peer, host in interval.hosts.items():
             twin = interval.state.twins.get(peer)
-            if peer in accounts and twin is not None and twin == self._log.state.twins.get(peer):
+            if peer in claims and twin is not None and twin == self._log.state.twins.get(peer):
                 interval.results[peer] = PASSED, (twin.peer,)
                 continue
             # Together, all draws hit it as often as one alone would.
             rate = 1.0 - (1.0 - self._auditors.rate(peer)) ** (1 / len(draws)) if reporter is None else 1.0
             drawn = any(draw.share(peer) < rate for draw in draws)
-            if drawn and peer in accounts and not interval.obstacle:
-                audits.append(self._verdicts.audit(interval, host, accounts[peer], signed.receipts[peer], draws))
+            if drawn and peer in claims and not interval.obstacle:
+                audits.append(self._verdicts.audit(interval, host, claims[peer], signed.receipts[peer], draws))
                 continue
             self._findings.unproven.setdefault(peer, interval.first)
-            if drawn and peer in accounts:
+            if drawn and peer in claims:
                 interval.obstacles[peer] = interval.obstacle
                 self._findings.report(interval, peer, UNAUDITED)
         if reporter is not None:
@@ -231,11 +231,11 @@ class Audits:
         return audits
 
     def _compare_with_report(
-        self, interval: Interval, accounts: Mapping[PeerId, tuple[Account, ...]], reporter: PeerId
+        self, interval: Interval, claims: Mapping[PeerId, tuple[StepReceipt, ...]], reporter: PeerId
     ) -> None:
         """Convicts a host that has reported non-finite numbers although the receipts have only finite ones."""
-        whole = accounts.keys() == interval.hosts.keys() and reporter in self._intervals.first_hosts
-        if whole and self._checks.is_finite([each[-1] for each in accounts.values()]):
+        whole = claims.keys() == interval.hosts.keys() and reporter in self._intervals.first_hosts
+        if whole and self._checks.is_finite([each[-1] for each in claims.values()]):
             interval.results[reporter] = WITHHELD, ()
             reason = f"PNode {reporter[:12]} has reported numbers that are not finite, and has signed others"
             self._wrong(interval, self._findings.proven(interval, reporter, interval.kept.step, reason))
@@ -256,8 +256,8 @@ class Audits:
             self._auditors.suspect(peer, *waited)
             if self._auditors.may_blame(peer, without):
                 interval.not_shown.add(peer)
-        auditors = tuple(outcome.auditor for outcome in outcomes if outcome.accounts)
-        step = next((step for o in outcomes if (step := first_difference(audit.accounts, o.accounts))), 0)
+        auditors = tuple(outcome.auditor for outcome in outcomes if outcome.claims)
+        step = next((step for o in outcomes if (step := first_difference(audit.claims, o.claims))), 0)
         if result == FAILED:
             self._findings.accuse(audit, peer, step, audit.receipts, outcomes)
         else:

@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.trust.intervals import contradictions, first_difference
-from dcnr.trust.receipts import Account, ways
+from dcnr.trust.receipts import StepReceipt, directed_edges
 from dcnr.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
 
 RETURNS = PeerId("")
@@ -80,7 +80,7 @@ class Disagreements:
         theirs = self._signed(interval, twin, host)
         if not isinstance(theirs, AuditorOutcome):
             return theirs
-        one, other = ours.accounts[-1], theirs.accounts[-1]
+        one, other = ours.claims[-1], theirs.claims[-1]
         if one.received != other.received:
             return await self._ask_senders(interval, {host: one, twin: other}, is_last=is_last)
         if self._intervals.base is None:
@@ -93,7 +93,7 @@ class Disagreements:
         self._context.peer_snapshots.admit(host)
         signed = self._intervals.receipts_of(interval, (host, twin))
         neighbour = self._effects.nodes.neighbour(host)
-        audit = self._verdicts.audit(interval, neighbour, ours.accounts, ours.receipts, ())
+        audit = self._verdicts.audit(interval, neighbour, ours.claims, ours.receipts, ())
         audit.draws = (await auditors.draws.draw(signed))[:1]
 
         def is_pointless() -> bool:
@@ -102,7 +102,7 @@ class Disagreements:
         wrong, by = await self._verdicts.of_twins(audit, ours, theirs, is_pointless)
         auditors.draws.over(signed, last_receipts(audit.outcomes))
         outcomes = [ours, theirs, *audit.outcomes]
-        others = tuple(outcome.auditor for outcome in outcomes if outcome.accounts and outcome.auditor != wrong)
+        others = tuple(outcome.auditor for outcome in outcomes if outcome.claims and outcome.auditor != wrong)
         if wrong and any(map(auditors.is_trusted, others)):  # Otherwise the others may lie together.
             self._findings.accuse(audit, wrong, interval.kept.step, signed.receipts[wrong], outcomes)
             self._findings.report(interval, wrong, FAILED, others, outcomes[1:])
@@ -117,14 +117,20 @@ class Disagreements:
         what = f"computed a wrong result, as PNodes {right[:12]} and {by[:12]} have found"
         return self._dismiss(interval, wrong, host, what)
 
-    async def _ask_senders(self, interval: Interval, pair: Mapping[PeerId, Account], *, is_last: bool) -> PeerId | None:
+    async def _ask_senders(
+        self, interval: Interval, pair: Mapping[PeerId, StepReceipt], *, is_last: bool
+    ) -> PeerId | None:
         """Checks the senders' receipts, because a host and its twin have received different tensors and so may both be honest. ``pair``:
-        the accounts of both for the step, the host's first. The result is as in :meth:`_decide`."""
+        the claims of both for the step, the host's first. The result is as in :meth:`_decide`."""
         state, step, signed = interval.state, interval.kept.step, dict(pair)
         host, twin = pair
         segments = self._context.segments(state)
-        different = {way for way, hashes in pair[host].received.items() if pair[twin].received[way] != hashes}
-        senders = [peer for peer in sorted({*state.spots().values()}) if different & ways(peer, segments)[1]]
+        different = {
+            directed_edge
+            for directed_edge, hashes in pair[host].received.items()
+            if pair[twin].received[directed_edge] != hashes
+        }
+        senders = [peer for peer in sorted({*state.spots().values()}) if different & directed_edges(peer, segments)[1]]
         # Senders without a twin cannot be blamed: see :meth:`AuditFindings.blame`.
         paired = {peer: state.twins[peer].peer for peer in senders if peer in state.twins}
         for sender, its_twin in paired.items():
@@ -141,7 +147,7 @@ class Disagreements:
             if len(outcomes) == 2 and (first := _first_difference(*outcomes)):
                 return await self._decide(sender, its_twin, first, is_last=is_last)  # This proves who of them is wrong.
             if sender in here:
-                signed[sender] = outcomes[0].accounts[-1]
+                signed[sender] = outcomes[0].claims[-1]
         if differences := contradictions(signed, silent={twin}):
             self._session.roll_back(self._findings.contradiction(interval, step, differences))
             return RETURNS
@@ -159,13 +165,13 @@ class Disagreements:
         state, signed = interval.state, self._intervals.receipts_of(interval, (peer,))
         spots = {spot.peer: spot for spot in (*state.placement.values(), *state.twins.values())}
         try:
-            accounts = signed.accounts(peer, spots[peer].incarnation, self._effects.verify)
-            self._checks.check(interval, peer, accounts, host, self._context.segments(state))
+            claims = signed.claims(peer, spots[peer].incarnation, self._effects.verify)
+            self._checks.check(interval, peer, claims, host, self._context.segments(state))
         except ProtocolError as error:
             self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
             self._auditors.settle([self._findings.work(interval, host, peer, WITHHELD)])
             return self._dismiss(interval, peer, host, "has given an invalid receipt")
-        return AuditorOutcome(auditor=peer, accounts=tuple(accounts), receipts=tuple(signed.receipts[peer]))
+        return AuditorOutcome(auditor=peer, claims=tuple(claims), receipts=tuple(signed.receipts[peer]))
 
     def _dismiss(self, interval: Interval, wrong: PeerId, host: PeerId, what: str) -> PeerId:
         """Excludes a wrong PNode. Only a host causes a rollback, because nobody has used a twin's results."""
@@ -188,9 +194,9 @@ class Disagreements:
 
 def _first_difference(one: AuditorOutcome, other: AuditorOutcome) -> int:
     """The first step that a host and its twin have computed from the same tensors with different results; 0 = there is none."""
-    step = first_difference(one.accounts, other.accounts)
-    number = step - one.accounts[0].step
-    return step if step and one.accounts[number].received == other.accounts[number].received else 0
+    step = first_difference(one.claims, other.claims)
+    number = step - one.claims[0].step
+    return step if step and one.claims[number].received == other.claims[number].received else 0
 
 
 def _nothing(_: None) -> None: ...

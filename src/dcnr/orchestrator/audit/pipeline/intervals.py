@@ -17,7 +17,7 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import Spot
 from dcnr.trust.intervals import IntervalReceipts
-from dcnr.trust.receipts import Account, ways
+from dcnr.trust.receipts import StepReceipt, directed_edges
 from dcnr.trust.verdict import BEHIND, TRAFFIC
 
 WAITING_MOST = 2
@@ -253,13 +253,13 @@ class Intervals:
         """Largest number of bytes that a host receives from others in a step."""
         state, network = self._log.state, self._context.network
         segments = self._context.segments(state)
-        received = (ways(peer, segments)[0] for peer in {*state.spots().values()})
+        received = (directed_edges(peer, segments)[0] for peer in {*state.spots().values()})
         rows = self._context.record().recipe.batch_size
         return rows * max((sum(edge_bytes(network, edge) for edge, _ in each) for each in received), default=0)
 
     # --- receipts -------------------------------------------------------------------------------------------
 
-    def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
+    def receipt(self, peer: PeerId, message: m.Receipt) -> StepReceipt | None:
         """Stores a receipt of a host or twin, and returns it parsed; ``None`` = it is not needed, or malformed. Receipts are repeated to a
         new owner and on new links: the first one for a step counts."""
         settled = self._waiting[0].base if self._waiting else self.base
@@ -267,12 +267,12 @@ class Intervals:
         if not self._may_be(message.instance, message.step) or (settled is not None and message.step < settled.step):
             return None
         try:
-            account = Account.from_bytes(message.receipt.body)
+            claim = StepReceipt.from_bytes(message.receipt.body)
         except ProtocolError as error:
             self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
             return None
         self._receipts.setdefault(peer, {}).setdefault(message.step, message.receipt)
-        return account
+        return claim
 
     def late_receipt(self, peer: PeerId, message: m.Receipt) -> bool:
         """Stores a receipt of an earlier placement, because a session may move before the last ones arrive. ``False`` = it is not needed."""
@@ -321,7 +321,7 @@ class Intervals:
             return None
         if self._states[:2] != (peer, message.step):
             try:
-                self._states = peer, message.step, Account.from_bytes(receipt.body).after
+                self._states = peer, message.step, StepReceipt.from_bytes(receipt.body).after
             except ProtocolError:
                 return None  # The check of the interval reports it.
         return None if self._states[2].get(message.vnode, message.sha256) == message.sha256 else receipt

@@ -11,7 +11,7 @@ from dcnr.model.network import Segment
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.session.recipe import step_loss
-from dcnr.trust.receipts import Account, ways
+from dcnr.trust.receipts import StepReceipt, directed_edges
 
 
 class ReceiptChecks:
@@ -23,7 +23,7 @@ class ReceiptChecks:
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
         """Clipping factor and squared gradient norms of each step that this owner has clipped, to compare receipts with."""
         self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
-        """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.Account`."""
+        """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.StepReceipt`."""
 
     def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
         """Records a step's clipping factor and the gradient norms from which it follows. Receipts must contain both."""
@@ -39,42 +39,47 @@ class ReceiptChecks:
         self._closed = {step: closed for step, closed in self._closed.items() if until < step <= after}
 
     def check(
-        self, interval: Interval, peer: PeerId, accounts: Sequence[Account], host: PeerId, segments: tuple[Segment, ...]
+        self,
+        interval: Interval,
+        peer: PeerId,
+        claims: Sequence[StepReceipt],
+        host: PeerId,
+        segments: tuple[Segment, ...],
     ) -> None:
         """Checks that the receipts of ``peer``, which is ``host`` or its twin, are chained and complete. Raises :class:`ProtocolError`."""
-        received, sent = ways(host, segments)
+        received, sent = directed_edges(host, segments)
         states = {v for s in segments if s.host == host for v in s.states}
         updated = {v for v in states if self._network.uses(v)}
         costs = {self._network.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
         microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_network
         # The first receipt that arrives here may have an unknown predecessor: that of a twin, or one sent to a previous owner.
-        if accounts[0].previous != interval.checked.get(peer, accounts[0].previous):
-            raise ProtocolError(f"the receipt for step {accounts[0].step} does not follow the one before")
-        for account in accounts:
-            scale, _ = self._closed.get(account.step, (account.grad_scale if clipped else 1.0, {}))
-            if account.states and account.grad_scale != scale:
-                raise ProtocolError(f"the clipping factor of step {account.step} is wrong")
-            for signed, expected in ((account.received, received), (account.sent, sent)):
+        if claims[0].previous != interval.checked.get(peer, claims[0].previous):
+            raise ProtocolError(f"the receipt for step {claims[0].step} does not follow the one before")
+        for claim in claims:
+            scale, _ = self._closed.get(claim.step, (claim.grad_scale if clipped else 1.0, {}))
+            if claim.states and claim.grad_scale != scale:
+                raise ProtocolError(f"the clipping factor of step {claim.step} is wrong")
+            for signed, expected in ((claim.received, received), (claim.sent, sent)):
                 if signed.keys() != expected or any(len(hashes) != microbatches for hashes in signed.values()):
-                    raise ProtocolError(f"the receipt for step {account.step} lacks tensors")
-            if account.states.keys() != updated or account.constant.keys() != states - updated:
-                raise ProtocolError(f"the receipt for step {account.step} lacks states")
-            if account.losses.keys() != costs or any(len(values) != microbatches for values in account.losses.values()):
-                raise ProtocolError(f"the receipt for step {account.step} lacks losses")
+                    raise ProtocolError(f"the receipt for step {claim.step} lacks tensors")
+            if claim.states.keys() != updated or claim.constant.keys() != states - updated:
+                raise ProtocolError(f"the receipt for step {claim.step} lacks states")
+            if claim.losses.keys() != costs or any(len(values) != microbatches for values in claim.losses.values()):
+                raise ProtocolError(f"the receipt for step {claim.step} lacks losses")
 
-    def check_reports(self, peer: PeerId, accounts: Sequence[Account]) -> None:
+    def check_reports(self, peer: PeerId, claims: Sequence[StepReceipt]) -> None:
         """Raises :class:`ProtocolError` if a host has signed other losses or norms than it had reported."""
-        for account in accounts:
-            losses = self._losses.get(account.step, account.losses)
-            if any(losses[cost] != values for cost, values in account.losses.items()):
-                raise ProtocolError(f"PNode {peer} has reported other losses in step {account.step}")
-            _, norms = self._closed.get(account.step, (1.0, {}))
-            if norms and account.squares != {v: norms[v] for v in account.states if isfinite(norms[v])}:
-                raise ProtocolError(f"PNode {peer} has reported other norms of gradients in step {account.step}")
+        for claim in claims:
+            losses = self._losses.get(claim.step, claim.losses)
+            if any(losses[cost] != values for cost, values in claim.losses.items()):
+                raise ProtocolError(f"PNode {peer} has reported other losses in step {claim.step}")
+            _, norms = self._closed.get(claim.step, (1.0, {}))
+            if norms and claim.squares != {v: norms[v] for v in claim.states if isfinite(norms[v])}:
+                raise ProtocolError(f"PNode {peer} has reported other norms of gradients in step {claim.step}")
 
-    def is_finite(self, accounts: Collection[Account]) -> bool:
+    def is_finite(self, claims: Collection[StepReceipt]) -> bool:
         """Whether all hosts together have signed finite numbers for a step."""
-        losses = {cost: values for account in accounts for cost, values in account.losses.items()}
+        losses = {cost: values for claim in claims for cost, values in claim.losses.items()}
         costs = self._network.definition.costs
         total = step_loss([list(map(float.fromhex, losses[c.node_id])) for c in costs], [c.weight for c in costs])
-        return isfinite(total) and not any(account.not_finite for account in accounts)
+        return isfinite(total) and not any(claim.not_finite for claim in claims)

@@ -17,7 +17,7 @@ from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome
 
 WINDOW = 2
@@ -47,14 +47,14 @@ class Recomputation:
         self._over = False
         self._keys = [
             (step, microbatch)
-            for step in range(audit.interval.first, audit.interval.first + len(audit.accounts))
+            for step in range(audit.interval.first, audit.interval.first + len(audit.claims))
             for microbatch in range(audit.microbatches)
         ]
         self._opened = 0
         self._parts: defaultdict[tuple[int, int], set[int]] = defaultdict(set)
         """Segments that the auditor has reported done, by (step, microbatch). Sets, so that a report it repeats on a new link counts once."""
         self._receipts: list[m.Signed] = []
-        self._accounts: list[Account] = []
+        self._claims: list[StepReceipt] = []
         self._doubted = doubted
         self._storing = doubted > 0
         self._stored: dict[Sha256, int] = {}
@@ -146,7 +146,7 @@ class Recomputation:
                 if 0 <= microbatch < audit.microbatches and 0 <= number < self._opened:
                     self._parts[step, microbatch].add(segment)
                     self._open()
-            case m.StepSummaries(step=step) if 0 <= step - audit.interval.first < len(audit.accounts):
+            case m.StepSummaries(step=step) if 0 <= step - audit.interval.first < len(audit.claims):
                 self._effects.send(
                     self.auditor,
                     m.StepClose(
@@ -154,7 +154,7 @@ class Recomputation:
                         epoch=Epoch(0),
                         instance=audit.interval.instance,
                         step=step,
-                        grad_scale=audit.accounts[step - audit.interval.first].grad_scale,
+                        grad_scale=audit.claims[step - audit.interval.first].grad_scale,
                     ),
                 )
             case m.TaskFailed(cause=cause, reason=reason):
@@ -175,7 +175,7 @@ class Recomputation:
     def _progress(self) -> int:
         """A bounded count of the auditor's finished work, for the timeout. Repeated messages do not raise it."""
         parts = sum(min(len(parts), self._audit.segments) for parts in self._parts.values())
-        return self._opened + parts + len(self._accounts) + len(self._waits_for & self._stored.keys())
+        return self._opened + parts + len(self._claims) + len(self._waits_for & self._stored.keys())
 
     def _open(self) -> None:
         """Sends the auditor the next microbatches to recompute, as far as the window allows."""
@@ -186,7 +186,7 @@ class Recomputation:
         while self._opened < min(len(self._keys), finished + WINDOW):
             step, microbatch = self._keys[self._opened]
             self._opened += 1
-            received = audit.accounts[step - audit.interval.first].received
+            received = audit.claims[step - audit.interval.first].received
             opened = self._feed.messages(audit.interval.state, step, microbatch).get(audit.host.peer)
             if opened is not None:
                 self._effects.send(self.auditor, replace(opened, session=self.id, epoch=Epoch(0)))
@@ -213,24 +213,24 @@ class Recomputation:
         """Handles the auditor's receipt for a step. It is evidence, so it is checked like those of the audited PNode."""
         audit = self._audit
         try:
-            account = Account.from_bytes(receipt.body)
+            claim = StepReceipt.from_bytes(receipt.body)
         except ProtocolError as error:
             self.lost(str(error))
             return
-        if account.step < audit.interval.first + len(self._accounts) or len(self._accounts) == len(audit.accounts):
+        if claim.step < audit.interval.first + len(self._claims) or len(self._claims) == len(audit.claims):
             return  # It was sent again on a new link, or nobody has asked for it.
         if self._outcome is not None:
             return  # What comes after a difference follows from it.
         verify = self._effects.verify
-        expected = audit.accounts[len(self._accounts)]
-        whose = account.session, account.peer, account.audit, account.instance, account.step
+        expected = audit.claims[len(self._claims)]
+        whose = claim.session, claim.peer, claim.audit, claim.instance, claim.step
         ours = expected.session, self.auditor, self.id, expected.instance, expected.step
         if whose != ours or not may_have(self.auditor, receipt.key) or not is_signed(receipt, RECEIPT, verify):
             self.lost("the auditor has given an invalid receipt")
             return
-        self._accounts.append(account)
+        self._claims.append(claim)
         self._receipts.append(receipt)
-        if len(self._accounts) == len(audit.accounts) or account.result != expected.result:
+        if len(self._claims) == len(audit.claims) or claim.result != expected.result:
             self._computed()
 
     def _computed(self) -> None:
@@ -238,15 +238,15 @@ class Recomputation:
         self._finish(self._result())
 
     def _result(self) -> AuditorOutcome:
-        return AuditorOutcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
+        return AuditorOutcome(auditor=self.auditor, claims=tuple(self._claims), receipts=tuple(self._receipts))
 
     def _finish(self, outcome: AuditorOutcome) -> None:
         """Ends the recomputation with the auditor's result, as soon as the auditor has uploaded any evidence."""
         self._outcome = outcome
-        account = self._accounts[-1]
+        claim = self._claims[-1]
         # Also if the result is that of the host, because its twin may have another one.
-        if self._storing and account.step == self._doubted:
-            self._waits_for = self._entered(account)
+        if self._storing and claim.step == self._doubted:
+            self._waits_for = self._entered(claim)
         self._end_if_stored()
 
     # --- evidence -------------------------------------------------------------------------------------------
@@ -258,14 +258,14 @@ class Recomputation:
             step = self._doubted - 1
             self._effects.send(self.auditor, m.SnapshotAt(session=self.id, epoch=Epoch(0), step=step, token=token))
 
-    def _entered(self, account: Account) -> set[Sha256]:
+    def _entered(self, claim: StepReceipt) -> set[Sha256]:
         """Hashes of all inputs of a step that the auditor stores as evidence."""
-        entered = {sha256 for hashes in (account.received, account.rows) for s in hashes.values() for sha256 in s}
-        if account.step == 1:
+        entered = {sha256 for hashes in (claim.received, claim.rows) for s in hashes.values() for sha256 in s}
+        if claim.step == 1:
             return entered
-        if len(self._accounts) > 1:
-            return entered | set(self._accounts[-2].states.values())
-        return entered | {sha256 for vnode, sha256 in account.given.items() if vnode in account.states}
+        if len(self._claims) > 1:
+            return entered | set(self._claims[-2].states.values())
+        return entered | {sha256 for vnode, sha256 in claim.given.items() if vnode in claim.states}
 
     def _end_if_stored(self) -> None:
         if self._outcome is not None and self._waits_for <= self._stored.keys():

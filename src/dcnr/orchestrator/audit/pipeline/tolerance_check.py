@@ -15,7 +15,7 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import Way
+from dcnr.trust.receipts import DirectedEdge
 from dcnr.trust.tolerance import SKETCH
 from dcnr.trust.verdict import AuditorOutcome
 
@@ -42,7 +42,7 @@ class ToleranceCheck(Recomputation):
         """The auditor's losses, by microbatch and cost."""
         super().__init__(
             effects=effects,
-            audit=replace(audit, accounts=audit.accounts[:1]),
+            audit=replace(audit, claims=audit.claims[:1]),
             auditor=auditor,
             feed=feed,
             then=then,
@@ -61,10 +61,10 @@ class ToleranceCheck(Recomputation):
             super().report(message)
 
     def _computed(self) -> None:
-        audit, sent = self._audit, self._audit.accounts[0].sent
-        by_receiver: dict[PeerId, list[Way]] = {}
-        for way in sorted(self._receivers):
-            by_receiver.setdefault(self._receivers[way].host.peer, []).append(way)
+        audit, sent = self._audit, self._audit.claims[0].sent
+        by_receiver: dict[PeerId, list[DirectedEdge]] = {}
+        for directed_edge in sorted(self._receivers):
+            by_receiver.setdefault(self._receivers[directed_edge].host.peer, []).append(directed_edge)
         self._left = [
             m.Compare(
                 session=self.id,
@@ -74,14 +74,14 @@ class ToleranceCheck(Recomputation):
                 microbatch=microbatch,
                 tensors=tuple(
                     m.KeptTensor(edge=edge, direction=direction, sha256=sent[edge, direction][microbatch])
-                    for edge, direction in ways
+                    for edge, direction in directed_edges
                 ),
                 keeper=receiver,
-                addresses=self._receivers[ways[0]].host.addresses,
+                addresses=self._receivers[directed_edges[0]].host.addresses,
                 token=audit.token,
             )
             for microbatch in range(audit.microbatches)
-            for receiver, ways in by_receiver.items()
+            for receiver, directed_edges in by_receiver.items()
         ]
         self._effects.send(self.auditor, self._left[0])
 

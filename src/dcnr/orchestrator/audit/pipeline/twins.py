@@ -18,7 +18,7 @@ from dcnr.orchestrator.audit.pipeline.disagreements import RETURNS
 from dcnr.orchestrator.steps.hosting import Hosting
 from dcnr.protocol import messages as m
 from dcnr.session.log import Kind, Spot
-from dcnr.trust.receipts import Account
+from dcnr.trust.receipts import StepReceipt
 
 
 class Twins:
@@ -31,7 +31,7 @@ class Twins:
         self._session = context.session
         self._audits = audits
         self._hosting = hosting
-        self._accounts: dict[tuple[PeerId, int], dict[PeerId, Account]] = {}
+        self._claims: dict[tuple[PeerId, int], dict[PeerId, StepReceipt]] = {}
         """Receipts of a host and its twin that wait to be compared, by (host, step)."""
         self._agreed: dict[PeerId, int] = {}
         """For each host, the newest step up to which it and its twin have signed the same results."""
@@ -52,14 +52,14 @@ class Twins:
     def begin(self, base_step: int) -> None:
         """Resets all comparisons for a placement that starts from ``base_step``."""
         self._flows.stop()
-        self._accounts, self._deciding, self._replacing, self._waits = {}, False, set(), set()
+        self._claims, self._deciding, self._replacing, self._waits = {}, False, set(), set()
         self._agreed = dict.fromkeys(self.pairs, base_step)
         self._agreed_at = dict.fromkeys(self.pairs, self._effects.now)
 
     def resume_from(self, done_step: int) -> None:
         """Resumes comparing hosts with their twins after a takeover. Both resend their receipts of the steps that audits may still need."""
         for host in self.pairs:
-            first = min((step for peer, step in self._accounts if peer == host), default=done_step + 1)
+            first = min((step for peer, step in self._claims if peer == host), default=done_step + 1)
             self._agreed[host] = max(self._agreed[host], min(done_step, first - 1))
             self._compare(host)
 
@@ -91,11 +91,11 @@ class Twins:
             self._session.advance()
         return True
 
-    def receipt(self, peer: PeerId, step: int, account: Account) -> None:
+    def receipt(self, peer: PeerId, step: int, claim: StepReceipt) -> None:
         """Records the receipt of a host or a twin, and compares it with its partner's."""
         host = self.peers().get(peer, peer)
         if host in self.pairs and step > self._agreed.get(host, 0):
-            self._accounts.setdefault((host, step), {}).setdefault(peer, account)
+            self._claims.setdefault((host, step), {}).setdefault(peer, claim)
             self._compare(host)
 
     def _compare(self, host: PeerId) -> None:
@@ -104,18 +104,18 @@ class Twins:
             if not self._replacing.isdisjoint((host, self.pairs[host].peer)):
                 return
             step = self._agreed.get(host, 0) + 1
-            accounts = self._accounts.get((host, step), {})
-            if len(accounts) < 2:
-                if accounts and host not in self._waits:
+            claims = self._claims.get((host, step), {})
+            if len(claims) < 2:
+                if claims and host not in self._waits:
                     self._waits.add(host)
                     self._flows.start(self._wait(host, step))
                 return
-            one, other = accounts.values()
+            one, other = claims.values()
             if one.result != other.result:
                 self._deciding = True
                 self._effects.flows.start(self._decide(host, self.pairs[host].peer, step))
                 return
-            del self._accounts[host, step]
+            del self._claims[host, step]
             self._agreed[host], self._agreed_at[host] = step, self._effects.now
             self._session.confirmed()
 
@@ -125,7 +125,7 @@ class Twins:
         self._waits.discard(host)
         if host not in self.pairs:
             return
-        signed = self._accounts.get((host, step), {})
+        signed = self._claims.get((host, step), {})
         if len(signed) == 1 and not self._deciding and step == self._agreed.get(host, 0) + 1:
             (late,) = {host, self.pairs[host].peer} - signed.keys()
             self._effects.emit("twin_late", self._id, {"peer": late, "step": step})

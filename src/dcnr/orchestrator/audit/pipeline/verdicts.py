@@ -17,7 +17,7 @@ from dcnr.protocol.messages import Direction
 from dcnr.session.log import Base
 from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import first_difference
-from dcnr.trust.receipts import Account, Way
+from dcnr.trust.receipts import DirectedEdge, StepReceipt
 from dcnr.trust.tolerance import tolerance
 from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, AuditorOutcome, verdict
 
@@ -38,7 +38,7 @@ class Verdicts:
         self,
         interval: Interval,
         host: m.Neighbour,
-        accounts: tuple[Account, ...],
+        claims: tuple[StepReceipt, ...],
         receipts: Sequence[m.Signed],
         draws: Sequence[Draw],
     ) -> Audit:
@@ -55,27 +55,27 @@ class Verdicts:
         return Audit(
             interval=interval,
             host=host,
-            accounts=accounts,
+            claims=claims,
             receipts=receipts,
             ticket=tickets(context.effects, context.id, record, context.written, state, host.peer, base.states, held),
             segments=sum(segment.host == host.peer for segment in context.segments(state)),
             microbatches=record.recipe.microbatches,
             token=context.peer_snapshots.token,
-            took_s=interval.step_s * len(accounts),
+            took_s=interval.step_s * len(claims),
             draws=draws,
         )
 
     async def of_host(self, audit: Audit) -> str:
         """The result of the audit of a host (:func:`dcnr.trust.verdict.verdict`)."""
         auditors, outcomes, peer = self._auditors, audit.outcomes, audit.host.peer
-        while not (result := verdict(audit.accounts, outcomes, auditors.is_trusted)):
-            disagree = any(outcome.accounts for outcome in outcomes)
+        while not (result := verdict(audit.claims, outcomes, auditors.is_trusted)):
+            disagree = any(outcome.claims for outcome in outcomes)
             # Only trusted PNodes can decide whether a host lies or withholds.
             decides = disagree or any(outcome.withheld or outcome.late for outcome in outcomes)
             query = self._query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
             if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
                 return self._undecided(audit, query)
-            doubted = max((first_difference(audit.accounts, outcome.accounts) for outcome in outcomes), default=0)
+            doubted = max((first_difference(audit.claims, outcome.claims) for outcome in outcomes), default=0)
             if await auditors.ask(audit, query, self._context.microbatches, doubted, self._ended):
                 continue
             if self._ended():
@@ -98,7 +98,7 @@ class Verdicts:
             if is_pointless():
                 break
             for right, wrong in ((host, twin), (twin, host)):
-                if third.accounts and not first_difference(right.accounts, third.accounts):
+                if third.claims and not first_difference(right.claims, third.claims):
                     return wrong.auditor, third.auditor
         return PeerId(""), PeerId("")
 
@@ -117,7 +117,7 @@ class Verdicts:
     def _undecided(self, audit: Audit, query: AuditorQuery) -> str:
         """Ends an audit without a result, because no further auditor is available, and records the obstacle."""
         peer, outcomes = audit.host.peer, audit.outcomes
-        computed = [outcome.auditor for outcome in outcomes if outcome.accounts]
+        computed = [outcome.auditor for outcome in outcomes if outcome.claims]
         untrusted = bool(computed) and not any(map(self._auditors.is_trusted, computed))
         if computed:
             self._auditors.suspect(peer)
@@ -132,7 +132,7 @@ class Verdicts:
             audit.obstacle = BUSY if self._auditors.has(query) else NOBODY
         return UNAUDITED
 
-    def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, TensorReceiver]:
+    def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[DirectedEdge, TensorReceiver]:
         """The receivers of a host's output tensors, for those tensors that can be compared across numeric classes."""
         segments = self._context.segments(interval.state)
         ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
@@ -141,8 +141,10 @@ class Verdicts:
         for segment in (segment for segment in segments if segment.host == peer):
             sent = [(edge, Direction.FORWARD) for edge in segment.out_edges]
             sent += [(edge, Direction.BACKWARD) for edge in segment.grads_out]
-            for way in sent:
-                limit = partial(tolerance, self._context.network, segment, way[1])
-                if ends[way] != peer and isfinite(limit(1.0)):
-                    receivers[way] = TensorReceiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
+            for directed_edge in sent:
+                limit = partial(tolerance, self._context.network, segment, directed_edge[1])
+                if ends[directed_edge] != peer and isfinite(limit(1.0)):
+                    receivers[directed_edge] = TensorReceiver(
+                        host=interval.hosts[PeerId(ends[directed_edge])], tolerance=limit
+                    )
         return receivers

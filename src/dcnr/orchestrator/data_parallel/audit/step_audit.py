@@ -355,7 +355,7 @@ class StepAudit:
 
     def _convict(self, wrong: WrongSum, size_bytes: int) -> None:
         """Archive the evidence of a wrong sum, whose objects have ``size_bytes``, and exclude its contributor."""
-        claimed, auditors = wrong.account, [other.peer for other in wrong.others]
+        claimed, auditors = wrong.claim, [other.peer for other in wrong.others]
         evidence = self._trust.auditors.archive.keep_sum(wrong, shared(self._session.id), size_bytes)
         self._emit(claimed, FAILED, auditors, evidence=evidence)
         self._trust.failed(claimed.peer, claimed.step, auditors, evidence)
