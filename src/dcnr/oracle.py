@@ -175,7 +175,7 @@ class Trainer:
     def load_weights(self, objects: Mapping[VNodeId, bytes]) -> None:
         """Start with the weights of a release's or another session's objects, and a new optimizer state. Missing LoRA adapters follow
         from the seed. Raises :class:`UsageError` if another is missing, and :class:`~dcnr.errors.ComputeError` for one of another model."""
-        self._expect({*objects, *self.network.adapters.values()})
+        self._expect({*objects, *self.network.adapter_vnodes})
         self._states = {
             vnode: VNodeState.begin(self.network, self.recipe, vnode, objects[vnode], training=True)
             if vnode in objects

@@ -125,7 +125,7 @@ def test_a_session_says_that_it_leaves_cores_idle() -> None:
 
     def remark(microbatches: int, bits: int) -> str:
         recipe = Recipe(steps=1, microbatches=microbatches, gradient_bits=bits, lora=LoRA())
-        record = replace(RECORD, recipe=recipe, rewrites=recipe.rewrites)
+        record = replace(RECORD, recipe=recipe, rewrites=(recipe.lora.rewrite,))
         return idle_remark(net, replace(info(), record=record.to_bytes()))
 
     assert remark(2, 8).startswith("2 of 4 cores stay idle")

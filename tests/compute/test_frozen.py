@@ -8,7 +8,6 @@ import dcnr
 from dcnr.compute import state
 from dcnr.errors import ComputeError, UsageError
 from dcnr.model.graph import canonical_json
-from dcnr.model.rewrite import TRAINING
 from dcnr.oracle import Trainer
 from dcnr.pnode.data_parallel import tasks as t
 from tests.compute.test_contributing import RECIPE, SESSION, Session, names
@@ -24,7 +23,7 @@ def lora_session(delay=0):
     """A session, and the names of its base."""
     recipe = replace(RECIPE, batch_size=4, microbatches=2, lora=dcnr.LoRA(rank=2), delay=delay)
     session = Session(BASE.definition, recipe, token_rows())
-    session.record = replace(session.record, rewrites=(*TRAINING, *recipe.rewrites))
+    session.record = replace(session.record, rewrites=session.oracle.network.rewrites)
     session.oracle.load_weights(OBJECTS)
     return session, tuple((vnode, session.shelf.write(SESSION, data)) for vnode, data in OBJECTS.items())
 
@@ -75,6 +74,6 @@ def test_the_oracle_draws_only_the_adapters_from_the_seed(monkeypatch):
     monkeypatch.setattr(state, "initial", lambda spec, **given: drawn.add(given["vnode"]) or initial(spec, **given))
     oracle = Trainer(BASE.definition, replace(RECIPE, lora=dcnr.LoRA()), token_rows())
     oracle.load_weights(OBJECTS)
-    assert drawn == set(oracle.network.adapters.values()) == set(oracle.state_objects())
+    assert drawn == oracle.network.adapter_vnodes == set(oracle.state_objects())
     with pytest.raises(UsageError, match="missing state objects"):
         oracle.load_weights(dict(list(OBJECTS.items())[1:]))

@@ -20,7 +20,6 @@ from dcnr.config import LIMITS
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
-from dcnr.model.rewrite import TRAINING
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.roles.gpu import GpuProcess, GpuReport
 from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
@@ -78,7 +77,7 @@ class Contributor(Process):
 
 def session_of(graph, recipe=MIXED):
     session = Session(graph.definition(), recipe, token_rows(64, context=8, vocab=32))
-    session.record = replace(session.record, rewrites=(*TRAINING, *recipe.rewrites))
+    session.record = replace(session.record, rewrites=session.oracle.network.rewrites)
     definition = canonical_json(session.definition).decode()
     session.opening = t.Open(session=SESSION, definition=definition, record=session.record.to_bytes().decode(), step=0)
     network = session.oracle.network

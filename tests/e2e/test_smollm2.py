@@ -15,7 +15,6 @@ from dcnr.cli.main import app
 from dcnr.compute.state import VNodeState
 from dcnr.devtools.bench import finetune_lora
 from dcnr.devtools.bench.dates import examples
-from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.record import Record
@@ -51,8 +50,8 @@ def peft_losses(model, batches, network, recipe):
     """Trains a peft model from the initial values of the session, and returns the loss of each step."""
     for layer, adapter in network.adapters.items():
         block = model.base_model.model.model.layers[int(layer.split("_")[1])]
-        initial = VNodeState.initial(network, recipe, adapter, training=False).parameters
-        for part in parts(network, layer):
+        initial = VNodeState.initial(network, recipe, adapter.vnode, training=False).parameters
+        for part in adapter.parts:
             module = getattr(block.self_attn if layer.endswith("attention") else block.mlp, f"{part.target}_proj")
             module.lora_A.default.weight.data.copy_(initial[part.a])
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]

@@ -25,7 +25,6 @@ from dcnr.inference.decoder import Decoder
 from dcnr.inference.stored_weights import StoredWeights
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
-from dcnr.runtime import merging
 from dcnr.session.release import Release, WeightsObject
 from tests.huggingface.objects import object_of, tensors_of
 from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, drawn, expected, make  # noqa: F401
@@ -264,7 +263,7 @@ def test_the_base_is_found_by_what_the_adapter_calls_it(tmp_path):
 def test_the_merge_has_the_bits_of_scalar_arithmetic_in_a_fixed_order(monkeypatch):
     """A BLAS call gives other bits, and not the same ones on every CPU."""
     network = rewritten(MODEL, [dcnr.LoRA(5, 7, "q").rewrite])
-    (layer,) = network.adapters
+    (adapter,) = network.adapters.values()
     weight, a, b = (np.random.default_rng(n).normal(size=(rows, 8)).astype("f4") for n, rows in enumerate((8, 5, 5)))
     wanted = weight.copy()
     for row, column in np.ndindex(8, 8):
@@ -272,8 +271,8 @@ def test_the_merge_has_the_bits_of_scalar_arithmetic_in_a_fixed_order(monkeypatc
         for index in range(5):
             change += b[index, row] * np.float32(7 / 5) * a[index, column]
         wanted[row, column] += change
-    monkeypatch.setattr(merging, "_BLOCK_ELEMENTS", 24)
-    merged = merging.merge_adapter(network, layer, {"q.weight": weight}, {"q.a": a, "q.b": b})
+    monkeypatch.setattr("dcnr.model.catalogue.lora._BLOCK_ELEMENTS", 24)
+    merged = adapter.merged({"q.weight": weight}, {"q.a": a, "q.b": b})
     assert merged["q.weight"].tobytes() == wanted.tobytes() != weight.tobytes()
 
 

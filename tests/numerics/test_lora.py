@@ -12,7 +12,6 @@ from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState, layout
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
-from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import check_continued, implied_lora, lora_in
 from dcnr.model.rewrite import TRAINING, for_serving, rewritten
@@ -64,7 +63,7 @@ def test_adapters_on_trimmed_rows_have_the_loss_and_gradients_of_merged_weights_
     adapted, plain = rewritten(written, (*TRAINING, lora.rewrite, "trim_padding")), rewritten(written, TRAINING)
     weights, columns = random_weights(adapted), chat_rows([9, 4, 7])
     merged = {vnode: {key: tensor.clone() for key, tensor in own.items()} for vnode, own in weights.items()}
-    pairs = [(layer, adapter, part) for layer, adapter in adapted.adapters.items() for part in parts(adapted, layer)]
+    pairs = [(layer, adapter.vnode, part) for layer, adapter in adapted.adapters.items() for part in adapter.parts]
     for layer, adapter, part in pairs:
         merged[layer][part.matrix][part.first : part.first + part.rows] += (
             lora.scale * weights[adapter][part.b].T @ weights[adapter][part.a]
@@ -74,7 +73,7 @@ def test_adapters_on_trimmed_rows_have_the_loss_and_gradients_of_merged_weights_
     expected, whole = loss_and_gradients(plain, merged, {**columns, "tokens": columns["tokens"].clamp(min=0)})
 
     assert loss == pytest.approx(expected, rel=1e-12)
-    assert set(gradients) == set(adapted.adapters.values())
+    assert set(gradients) == adapted.adapter_vnodes
     for layer, adapter, part in pairs:
         of_matrix = lora.scale * whole[layer][part.matrix][part.first : part.first + part.rows]
         torch.testing.assert_close(gradients[adapter][part.a], weights[adapter][part.b] @ of_matrix)
@@ -134,7 +133,7 @@ def test_the_targets_choose_the_matrices_and_never_the_head():
     def targets(graph, *names):
         network = rewritten(analyse(graph.definition()), (*TRAINING, dcnr.LoRA(targets=names).rewrite))
         assert network.frozen.isdisjoint(network.gradient_uses)
-        return [part.target for layer in network.adapters for part in parts(network, layer)]
+        return [part.target for adapter in network.adapters.values() for part in adapter.parts]
 
     assert targets(MODELS["llama"]()) == ["q", "k", "v", "o", "up", "gate", "down"] * 2
     assert targets(MODELS["llama"](), "V_proj", "gate") == ["v", "gate"] * 2
@@ -146,7 +145,7 @@ def test_the_targets_choose_the_matrices_and_never_the_head():
 
 def test_muon_trains_the_adapters():
     network = rewritten(analyse(MODELS["gpt"]().definition()), (*TRAINING, dcnr.LoRA().rewrite))
-    for adapter in network.adapters.values():
+    for adapter in network.adapter_vnodes:
         names = layout(network, Recipe(steps=1, optimizer=dcnr.Muon()), adapter)
         assert any("momentum_buffer" in name for name in names)
         assert not any("exp_avg" in name for name in names)
@@ -156,7 +155,9 @@ def test_the_settings_survive_in_a_recipe_and_a_rewrite():
     lora = dcnr.LoRA(4, 0.1, "v_proj, q")
     recipe = Recipe(steps=1, lora=lora, context=7, trim_padding=True)
     assert Recipe.from_json(recipe.to_json()) == recipe
-    assert lora_in(recipe.rewrites) == lora == dcnr.LoRA(rank=4, alpha=0.1, targets=["q", "v"])
+    network = rewritten(analyse(MODELS["gpt"]().definition()), recipe.rewrites)
+    assert network.rewrites == ("context:7", "lora:rank=4,alpha=0.1,targets=q+v", "trim_padding")
+    assert lora_in(network.rewrites) == network.lora == dcnr.LoRA(rank=4, alpha=0.1, targets=["q", "v"])
     assert {"lora", "context", "trim-padding"} <= set(recipe.needs())
     assert not {"lora", "context", "trim_padding"} & set(Recipe(steps=1).to_json())
     with pytest.raises(UsageError, match="does not know"):

@@ -26,7 +26,7 @@ ADAPTED = rewritten(NETWORK, (*TRAINING, LoRA(2).rewrite))
 
 def upload(stage: Stage, name: str, parent: Release | None = None) -> Release:
     """Puts the weights of a base, or of an adapter that derives from ``parent``, into the store."""
-    objects = {vnode: f"{name} {vnode}".encode() for vnode in (ADAPTED.adapters.values() if parent else ADAPTED.frozen)}
+    objects = {vnode: f"{name} {vnode}".encode() for vnode in (ADAPTED.adapter_vnodes if parent else ADAPTED.frozen)}
     release = a_release(name, NETWORK, objects)
     stage.world.store.objects.update({weights_key(one.sha256): objects[v] for v, one in release.weights.items()})
     if parent is None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.lora import LoRA, lora_in
+from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
 from dcnr.session.release import Release
@@ -64,7 +64,7 @@ class AsyncWeights:
 
     def __post_init__(self) -> None:
         self._trained = run = rewritten(analyse(self.definition), self.rewrites)
-        adapters = set(run.adapters.values())
+        adapters = run.adapter_vnodes
         stateful = [vnode for vnode, info in run.vnodes.items() if info.parameters and vnode not in adapters]
         self._holders = {node: vnode for vnode in stateful for node in run.heads.get(vnode, ()) or (vnode,)}
 
@@ -76,7 +76,7 @@ class AsyncWeights:
     @property
     def lora(self) -> LoRA | None:
         """The settings of the LoRA adapter that is merged into these weights; ``None`` = there is none."""
-        return lora_in(self.rewrites)
+        return self._trained.lora
 
     async def provenance(self) -> dict[str, Any]:
         """Who has contributed to a release, and how it was checked, as ``Client.provenance`` returns it; empty for a session."""
@@ -88,10 +88,7 @@ class AsyncWeights:
 
     async def read(self, vnode: VNodeId) -> dict[str, Array]:
         """Download the weights of one node of the model file, as numpy arrays by ``<node id>.<name>``."""
-        from dcnr.runtime.tensors import widened
-
-        stored = await self.read_stored(vnode)
-        return {name: widened(array) if array.itemsize == 2 else array for name, array in stored.items()}
+        return _widened(await self.read_stored(vnode))
 
     async def read_stored(self, vnode: VNodeId) -> dict[str, Array]:
         """The weights of one node in their stored dtype. An array of dtype ``uint16`` has the bits of bfloat16 numbers."""
@@ -105,17 +102,12 @@ class AsyncWeights:
             yield await self.read(vnode)
 
     async def _merged(self, vnode: VNodeId) -> dict[str, Array]:
-        from dcnr.runtime.merging import merge_adapter
-        from dcnr.runtime.tensors import widened
-
         arrays = _arrays(await self.load(vnode))
-        if (adapter := self._trained.adapters.get(vnode)) is not None:
-            arrays |= await asyncio.to_thread(
-                merge_adapter, self._trained, vnode, arrays, await self.read_adapter(adapter)
-            )
-        if self._trained.adapters:
+        if self.lora is not None:
             # Programs load a model in its prevailing dtype, and 16 bits would round much of the adapter's change away.
-            return {name: widened(array) if array.itemsize == 2 else array for name, array in arrays.items()}
+            arrays = await asyncio.to_thread(_widened, arrays)
+        if (adapter := self._trained.adapters.get(vnode)) is not None:
+            arrays |= await asyncio.to_thread(adapter.merged, arrays, _widened(await self.read_adapter(adapter.vnode)))
         return arrays
 
     def _parts(self, vnode: VNodeId, arrays: Mapping[str, Array]) -> dict[VNodeId, dict[str, Array]]:
@@ -126,6 +118,13 @@ class AsyncWeights:
                 # tensor keeps the others in memory.
                 parts.setdefault(node, {})[spec.name] = array.copy()
         return parts
+
+
+def _widened(arrays: Mapping[str, Array]) -> dict[str, Array]:
+    """Converts the arrays of 16 bits to float32."""
+    from dcnr.runtime.tensors import widened
+
+    return {name: widened(array) if array.itemsize == 2 else array for name, array in arrays.items()}
 
 
 def _arrays(data: bytes) -> dict[str, Array]:

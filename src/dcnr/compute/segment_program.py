@@ -23,9 +23,7 @@ from dcnr.compute.padding import of_length, trained_positions, trimmed
 from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.model.adapters import parts
-from dcnr.model.declarations import AdapterPart
-from dcnr.model.lora import lora_in
+from dcnr.model.catalogue.lora import Adapter
 from dcnr.model.network import Network, Segment, VNodeInfo
 from dcnr.model.node_type import Call, Kernel, Library, compute_dtype
 from dcnr.model.types import CATALOGUE
@@ -70,9 +68,8 @@ class _NodeCall:
     """Index of this node among the segment's losses; ``None`` = it is not a loss."""
     measured: tuple[tuple[int, str], ...]
     """(output slot, metric name) for each activation that a metric of the model names."""
-    adapter: VNodeId | None
-    """The VNode that holds this layer's LoRA matrices, which are ``adapted``; ``None`` = it has no adapter."""
-    adapted: tuple[AdapterPart, ...]
+    adapter: Adapter | None
+    """This layer's LoRA adapter, if it has one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,7 +107,6 @@ class SegmentProgram:
         self._segment = segment
         self._definition = network.definition
         self._trims = network.trims_padding
-        self._lora_scale = lora.scale if (lora := lora_in(network.rewrites)) else 0.0
         inside = frozenset(segment.vnodes)
         leaving = frozenset(segment.out_edges)
         entering = {edge: position for position, edge in enumerate(segment.in_edges)}
@@ -182,7 +178,6 @@ class SegmentProgram:
                         if metric.type == "activation_rms"
                     ),
                     adapter=network.adapters.get(vnode),
-                    adapted=parts(network, vnode),
                 )
             )
         self._calls = tuple(calls)
@@ -257,7 +252,9 @@ class SegmentProgram:
                     weights[leaf.name] = tensor
                 its_library = library
                 if call.adapter is not None:
-                    adapted = AdaptedFunctional(call.adapted, self._lora_scale, weights, weights_of[call.adapter])
+                    adapted = AdaptedFunctional(
+                        call.adapter.parts, call.adapter.scale, weights, weights_of[call.adapter.vnode]
+                    )
                     its_library = TorchLibrary(adapted)
                 given = [values.pop(index) if internal else taken[index] for internal, index in call.sources]
                 target, valid, gradient = None, 0, 0.0

@@ -35,7 +35,6 @@ from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, finite, tensors_in
 from dcnr.ids import VNodeId
-from dcnr.model.adapters import parts
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
@@ -61,12 +60,11 @@ class _Module:
 
 def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Module]:
     """Returns the modules that ``lora`` adapts, by their names in ``transformers``."""
-    adapted, modules = rewritten(network, [lora.rewrite]), {}
+    adapters, modules = rewritten(network, [lora]).adapters, {}
     for tensor in tensors(match.family, match.written):
-        layer = match.nodes[tensor.vnode]
-        if layer not in adapted.adapters:
+        if (adapter := adapters.get(match.nodes[tensor.vnode])) is None:
             continue
-        at = {(part.matrix, part.first): part for part in parts(adapted, layer)}
+        at = {(part.matrix, part.first): part for part in adapter.parts}
         targets, row, columns = {}, 0, 0
         for name, first, rows in tensor.parts:
             if (part := at.get((name, first))) is not None:
@@ -74,7 +72,7 @@ def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Mod
             row += rows
         if targets:
             name = f"{match.family.prefix}.{tensor.name.removesuffix('.weight')}"
-            modules[name] = _Module(adapter=adapted.adapters[layer], rows=row, columns=columns, targets=targets)
+            modules[name] = _Module(adapter=adapter.vnode, rows=row, columns=columns, targets=targets)
     return modules
 
 

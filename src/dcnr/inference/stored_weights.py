@@ -7,20 +7,19 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
 from dcnr.ids import VNodeId
 from dcnr.kernels.matrix import Parameter
-from dcnr.model.adapters import parts
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
-from dcnr.runtime.merging import Array, merge_adapter
 from dcnr.runtime.tensors import widened
 from dcnr.session import state_format
 
+Array = np.ndarray[Any, Any]
 _DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8"}
 """NumPy's dtype for each stored one. bfloat16 is read as its bits."""
 
@@ -52,9 +51,9 @@ class StoredWeights(Mapping[str, Parameter]):
         self._offsets: dict[VNodeId, dict[str, tuple[int, str]]] = {}
         self._merged: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
         """The adapted matrices of the layer that was read last."""
-        adapters = set(trained.adapters.values())
+        adapters = trained.adapter_vnodes
         for vnode, info in trained.vnodes.items():
-            adapted = {part.matrix for part in parts(trained, vnode)} if vnode in trained.adapters else set()
+            adapted = trained.adapters[vnode].adapted if vnode in trained.adapters else ()
             for spec in () if vnode in adapters else info.parameters:
                 whole = _LazyRows(
                     spec.shape, partial(self._read_merged if spec.name in adapted else self._read, vnode, spec)
@@ -74,14 +73,15 @@ class StoredWeights(Mapping[str, Parameter]):
     def _read_merged(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
         if self._merged[0] != vnode:
             self._merged = None, {}
-            layer, adapter = (
+            adapter = self._network.adapters[vnode]
+            layer, own = (
                 {
                     each.name: self._read(owner, each, 0, each.shape[0])
                     for each in self._network.vnodes[owner].parameters
                 }
-                for owner in (vnode, self._network.adapters[vnode])
+                for owner in (vnode, adapter.vnode)
             )
-            self._merged = vnode, merge_adapter(self._network, vnode, layer, adapter)
+            self._merged = vnode, adapter.merged(layer, own)
         return self._merged[1][spec.name][first:end]
 
     def _read(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:

@@ -10,9 +10,9 @@ from dataclasses import replace
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.catalogue.lora import ADAPTER, adapter_parts
+from dcnr.model.catalogue.lora import ADAPTER, Adapter, adapter_config
 from dcnr.model.declarations import AdapterPart, LoRASite
-from dcnr.model.graph import ConfigValue, Edge, Node
+from dcnr.model.graph import Edge, Node
 from dcnr.model.lora import SUFFIX, LoRA
 from dcnr.model.network import Network, VNodeInfo, required_group
 from dcnr.model.types import CATALOGUE
@@ -26,7 +26,7 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
     given = network.definition
     nodes: list[Node] = []
     edges, inputs = list(given.edges), list(given.inputs)
-    adapters: dict[VNodeId, VNodeId] = {}
+    adapters: dict[VNodeId, Adapter] = {}
     present: set[str] = set()
     heads = _output_heads(network)
     for node in given.nodes:
@@ -35,11 +35,12 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
         possible = () if node.id in heads else _targets(network, info)
         present.update(part.target for part in possible)
         if chosen := [part for part in possible if not lora.targets or part.target in lora.targets]:
-            id = adapters[node.id] = VNodeId(f"{node.id}{SUFFIX}")
+            id = VNodeId(f"{node.id}{SUFFIX}")
+            adapters[node.id] = Adapter(vnode=id, scale=lora.scale, parts=tuple(chosen))
             group = {"colocate_group": required_group(info.settings) or id, "colocate_policy": "required"}
             config |= group
             inherited = {key: node.config[key] for key in _INHERITED if key in node.config}
-            nodes.append(Node(id=id, type=ADAPTER.name, config={**_config(lora, chosen), **inherited, **group}))
+            nodes.append(Node(id=id, type=ADAPTER.name, config={**adapter_config(lora, chosen), **inherited, **group}))
             if (edge := info.in_edges[0]) is None:
                 inputs = [replace(entry, node_id=id) if entry.node_id == node.id else entry for entry in inputs]
             else:
@@ -54,34 +55,17 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
     metrics = tuple(metric for metric in given.metrics if metric.type == "activation_rms")
     changed = replace(given, nodes=tuple(nodes), edges=tuple(edges), inputs=tuple(inputs), metrics=metrics)
     adapted = analyse(changed, with_adapters=True)
-    if given.costs and not any(map(adapted.uses, adapters.values())):
+    if given.costs and not any(adapted.uses(adapter.vnode) for adapter in adapters.values()):
         raise InvalidNetwork([f"LoRA cannot train model {given.name!r}: none of the adapted layers leads to a loss"])
     return replace(
         adapted,
         id=network.id,
         rewrites=(*network.rewrites, lora.rewrite),
         heads=network.heads,
+        lora=lora,
         adapters=adapters,
         frozen=frozenset(vnode for vnode, info in network.vnodes.items() if info.parameters),
     )
-
-
-def parts(network: Network, layer: VNodeId) -> tuple[AdapterPart, ...]:
-    """Returns the pairs of LoRA matrices that adapt a layer; none if it has no adapter."""
-    adapter = network.adapters.get(layer)
-    return () if adapter is None else adapter_parts(network.vnodes[adapter].settings)
-
-
-def _config(lora: LoRA, chosen: list[AdapterPart]) -> dict[str, ConfigValue]:
-    return {
-        "rank": lora.rank,
-        "alpha": lora.alpha,
-        "targets": " ".join(part.target for part in chosen),
-        "matrices": " ".join(part.matrix for part in chosen),
-        "first": tuple(part.first for part in chosen),
-        "rows": tuple(part.rows for part in chosen),
-        "columns": tuple(part.columns for part in chosen),
-    }
 
 
 def _output_heads(network: Network) -> set[VNodeId]:

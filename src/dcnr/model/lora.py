@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from dcnr.errors import UsageError
@@ -65,6 +66,10 @@ class LoRA:
         return f"{_PREFIX}rank={self.rank},alpha={self.alpha!r},targets={'+'.join(self.targets) or 'all-linear'}"
 
 
+Rewrite = str | LoRA
+"""A graph rewrite: its stored name, or LoRA settings, which get a name only in :attr:`dcnr.model.network.Network.rewrites`."""
+
+
 def _targets(given: str | Sequence[str]) -> tuple[str, ...]:
     chosen: set[str] = set()
     for name in given.replace(",", " ").split() if isinstance(given, str) else given:
@@ -109,15 +114,14 @@ def is_lora(rewrite: str) -> bool:
     return rewrite.startswith(_PREFIX)
 
 
-def lora_in(rewrites: Iterable[str]) -> LoRA | None:
-    """Returns the LoRA settings among the rewrites of a record or release, if any. Raises :class:`UsageError` if they are malformed."""
-    for name in filter(is_lora, rewrites):
-        try:
-            values = dict(part.split("=") for part in name.removeprefix(_PREFIX).split(","))
-            lora = LoRA(int(values["rank"]), float(values["alpha"]), values["targets"].split("+"))
-        except (ValueError, KeyError):
-            lora = None
-        if lora is None or lora.rewrite != name:  # A later version may have further settings.
-            raise UsageError(f"found the adapter settings {name!r:.100}, which this version of DCNR does not know")
-        return lora
-    return None
+def lora_in(rewrites: Iterable[Rewrite]) -> LoRA | None:
+    """Returns the LoRA settings among ``rewrites``, if any. Raises :class:`UsageError` if their stored name is malformed."""
+    name = next((each for each in rewrites if isinstance(each, LoRA) or is_lora(each)), None)
+    if not isinstance(name, str):
+        return name
+    with suppress(ValueError, KeyError):
+        values = dict(part.split("=") for part in name.removeprefix(_PREFIX).split(","))
+        lora = LoRA(int(values["rank"]), float(values["alpha"]), values["targets"].split("+"))
+        if lora.rewrite == name:  # A later version may have further settings.
+            return lora
+    raise UsageError(f"found the adapter settings {name!r:.100}, which this version of DCNR does not know")

@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import NetworkId, VNodeId
 from dcnr.model import kernel_groups
+from dcnr.model.catalogue.lora import Adapter
 from dcnr.model.graph import Definition, MetricSpec, Node, OutputSpec
+from dcnr.model.lora import LoRA
 from dcnr.model.node_type import ParameterSpec, Settings, TensorSpec
 from dcnr.model.types import cost_target
 
@@ -112,8 +114,10 @@ class Network:
     """Names of the graph rewrites (:mod:`dcnr.model.rewrite`) that were applied; ``id`` is still that of the model as written."""
     heads: Mapping[VNodeId, tuple[VNodeId, ...]] = field(default_factory=dict, repr=False)
     """For each ``attention`` fused from separate heads, those heads in order. Its weights are theirs, concatenated by rows."""
-    adapters: Mapping[VNodeId, VNodeId] = field(default_factory=dict, repr=False)
-    """For each layer that LoRA adapts, the VNode that holds its adapter (:mod:`dcnr.model.adapters`)."""
+    lora: LoRA | None = field(default=None, repr=False)
+    """The settings of the LoRA rewrite, if it was applied."""
+    adapters: Mapping[VNodeId, Adapter] = field(default_factory=dict, repr=False)
+    """The adapter of each layer that LoRA adapts."""
     frozen: frozenset[VNodeId] = field(default=frozenset(), repr=False)
     """With LoRA, the VNodes whose weights stay those of the base release: all with parameters, except the adapters."""
     trims_padding: bool = False
@@ -127,6 +131,11 @@ class Network:
         compared = ((cost, self.vnodes[cost.node_id].in_edges[0]) for cost in self.definition.costs)
         edges = ((cost, self.definition.edges[index]) for cost, index in compared if index is not None)
         return tuple(OutputSpec(name=cost.name, node_id=edge.source, slot_id=edge.source_slot) for cost, edge in edges)
+
+    @property
+    def adapter_vnodes(self) -> frozenset[VNodeId]:
+        """The VNodes that hold the matrices of LoRA adapters."""
+        return frozenset(adapter.vnode for adapter in self.adapters.values())
 
     @property
     def parameter_count(self) -> int:

@@ -9,7 +9,7 @@ session's record names those that it was trained with.
 - ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
   since inference needs the logits. With LoRA or trimmed padding, it is also done if the logits are a declared output.
 
-A recipe asks for three more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose names contain their settings:
+A recipe asks for three more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose stored names contain their settings:
 
 - ``context:N``: the inputs have N tokens (:mod:`dcnr.model.positions`).
 - ``lora:...``: the weights are frozen, and adapters are inserted (:mod:`dcnr.model.adapters`). Releases keep this one.
@@ -27,7 +27,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.adapters import with_adapters
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition, Edge, Node
-from dcnr.model.lora import is_lora, lora_in
+from dcnr.model.lora import Rewrite, is_lora, lora_in
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.positions import trimming, with_context
@@ -52,14 +52,14 @@ class _GraphEdit:
     edges: Mapping[int, Edge | None]
 
 
-def rewritten(network: Network, names: Collection[str]) -> Network:
+def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
     """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``network`` if none matches.
 
     Raises :class:`InvalidNetwork` if the model cannot have the context or the adapters that they ask for.
     """
     run = network
     for name in names:
-        if (context := name.removeprefix("context:")) != name and context.isdecimal():
+        if isinstance(name, str) and (context := name.removeprefix("context:")) != name and context.isdecimal():
             run = replace(with_context(run, int(context)), rewrites=(*run.rewrites, name))
     try:
         lora = lora_in(names)

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import LoRA, Rewrite
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
@@ -346,14 +346,10 @@ class Recipe(RecipeOptions):
         return self.exact == MIXED
 
     @property
-    def rewrites(self) -> tuple[str, ...]:
-        """The names of the graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for."""
-        asked = (
-            self.context and f"context:{self.context}",
-            self.lora and self.lora.rewrite,
-            self.trim_padding and "trim_padding",
-        )
-        return tuple(name for name in asked if name)
+    def rewrites(self) -> tuple[Rewrite, ...]:
+        """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Network.rewrites``."""
+        asked = (self.context and f"context:{self.context}", self.lora, self.trim_padding and "trim_padding")
+        return tuple(rewrite for rewrite in asked if rewrite)
 
     def learning_rate(self, step: int) -> float:
         """Returns the learning rate of a step, counted from 1. It only depends on the step, so a resumed session has the same rates."""

@@ -272,7 +272,7 @@ class Offload:
         """Returns the largest batch: 1 unless only LoRA adapters are trained, and no more than the CPU's memory for activations holds."""
         network, recipe = self._whole.network, self._whole.recipe
         measured = any(metric.type == "activation_rms" for metric in network.definition.metrics)
-        if measured or not set(self._whole.trained) <= set(network.adapters.values()):
+        if measured or not set(self._whole.trained) <= network.adapter_vnodes:
             return 1
         one, two = (contributor_bytes(network, rows=recipe.rows, threads=count) for count in (1, 2))
         # Two batches of float32 gradients.

@@ -189,9 +189,8 @@ class _ForwardPass:
 
 def trained(network: Network, recipe: Recipe) -> Network:
     """Return a model with the rewrites that a recipe asks for, such as LoRA, unless it has them already."""
-    return (
-        network if set(recipe.rewrites) <= set(network.rewrites) else rewritten(network, (*TRAINING, *recipe.rewrites))
-    )
+    applied = set(recipe.rewrites) <= {*network.rewrites, network.lora}
+    return network if applied else rewritten(network, (*TRAINING, *recipe.rewrites))
 
 
 class Oracle:

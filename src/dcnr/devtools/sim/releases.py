@@ -50,7 +50,7 @@ def stored(
 
     For LoRA it is the base model, and the adapters follow from the seed.
     """
-    adapters = oracle.network.adapters.values()
+    adapters = oracle.network.adapter_vnodes
     objects = {vnode: data for vnode, data in weights(oracle).items() if vnode not in adapters}
     return _added(a_release(name, network, objects, tokenizer), network, objects, number)
 

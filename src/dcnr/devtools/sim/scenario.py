@@ -147,7 +147,7 @@ def with_lora(plan: Scenario) -> Scenario:
     """Return the scenario with sessions that train LoRA adapters on the frozen weights of releases."""
     lora = LoRA(rank=2)
     try:
-        rewritten(analyse(plan.definition), [lora.rewrite])
+        rewritten(analyse(plan.definition), [lora])
     except InvalidNetwork:  # It has no layer to adapt.
         plan = replace(plan, definition=mlp(4, [4, 4], 4).definition())
     second = None if plan.second is None else replace(plan.second, lora=lora)

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.ids import VNodeId
 from dcnr.model.declarations import AdapterPart
+from dcnr.model.graph import ConfigValue
+from dcnr.model.lora import LoRA
 from dcnr.model.node_type import (
     DTYPE_BYTES,
     DTYPE_OF,
@@ -21,23 +28,65 @@ from dcnr.model.node_type import (
     zero,
 )
 
+_BLOCK_ELEMENTS = 1 << 16
+"""Elements of a matrix that are merged at a time, so that they stay in the CPU's cache. It does not influence the result."""
 
-def adapter_parts(settings: Settings) -> tuple[AdapterPart, ...]:
-    """Returns the pairs of matrices of an adapter node."""
-    names = (text(settings, key).split() for key in ("targets", "matrices"))
-    sizes = (integers(settings, key) for key in ("first", "rows", "columns"))
-    return tuple(AdapterPart(*values) for values in zip(*names, *sizes, strict=True))
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Adapter:
+    """The LoRA adapter of one layer. Its matrices are the parameters of ``vnode``, and ``scale`` is the factor of B @ A."""
+
+    vnode: VNodeId
+    scale: float
+    parts: tuple[AdapterPart, ...]
+
+    @property
+    def adapted(self) -> tuple[str, ...]:
+        """Names of the layer's matrices that this adapter changes."""
+        return tuple(dict.fromkeys(part.matrix for part in self.parts))
+
+    def merged(self, layer: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the adapted matrices by name, as new arrays W + scale * B @ A in the dtype of W, for serving and for exports.
+
+        ``layer`` and ``own`` are the parameters of the two VNodes, as numpy arrays of float32 or float64. The bits are the same on every
+        CPU, as inference audits require: BLAS would choose the order of the sum and fuse multiply-adds, so all operations are elementwise.
+        """
+        merged = {name: layer[name].copy() for name in self.adapted}
+        for part in self.parts:
+            matrix = merged[part.matrix][part.first : part.first + part.rows]
+            a, b = own[part.a].astype("float32"), own[part.b].astype("float32")[..., None] * self.scale
+            step = max(1, _BLOCK_ELEMENTS // part.columns)
+            for row in range(0, part.rows, step):
+                change = b[0, row : row + step] * a[0]
+                for index in range(1, len(a)):
+                    change += b[index, row : row + step] * a[index]
+                matrix[row : row + step] += change
+        return merged
+
+
+def adapter_config(lora: LoRA, parts: Sequence[AdapterPart]) -> dict[str, ConfigValue]:
+    """Returns the config of an adapter VNode. Its keys are fixed, because PNodes announce them and records require them."""
+    return {
+        "rank": lora.rank,
+        "alpha": lora.alpha,
+        "targets": " ".join(part.target for part in parts),
+        "matrices": " ".join(part.matrix for part in parts),
+        **{key: tuple(getattr(part, key) for part in parts) for key in ("first", "rows", "columns")},
+    }
 
 
 def _parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     rank, dtype = integer(settings, "rank"), from_numpy(DTYPE_OF[text(settings, "param_precision")])
+    targets = text(settings, "targets").split()
     return tuple(
         ParameterSpec(name=name, shape=(rank, size), dtype=dtype, init=init, std=std)
-        for part in adapter_parts(settings)
+        for target, rows, columns in zip(
+            targets, integers(settings, "rows"), integers(settings, "columns"), strict=True
+        )
         # A has the variance of peft's uniform initialization.
         for name, size, init, std in (
-            (part.a, part.columns, "normal", (3 * part.columns) ** -0.5),
-            (part.b, part.rows, "zeros", 0.0),
+            (f"{target}.a", columns, "normal", (3 * columns) ** -0.5),
+            (f"{target}.b", rows, "zeros", 0.0),
         )
     )
 
