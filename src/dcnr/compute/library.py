@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import math
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import torch
@@ -16,8 +17,11 @@ from torch.nn import functional
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.philox import dropout_mask, fixed_pattern
-from dcnr.model.node_type import HEAD_CHUNK, LLAMA3_TURNS, YARN_TURNS, Call, Library, Settings, compute_dtype
+from dcnr.model.node_type import HEAD_CHUNK, LLAMA3_TURNS, YARN_TURNS, Call, Library, Settings, Weights, compute_dtype
 from dcnr.model.types import CATALOGUE
+
+Linear = Callable[[Tensor, Tensor, Tensor | None], Tensor]
+"""A differentiable implementation of a linear layer, from its input, weight and bias."""
 
 
 class TorchLibrary:
@@ -25,12 +29,16 @@ class TorchLibrary:
 
     torch: Any = torch
 
-    def __init__(self, functional: Any = functional) -> None:
-        """``functional`` is :mod:`torch.nn.functional`, or a substitute that defers weight gradients."""
-        self.functional = functional
+    def __init__(self, functional: Any = functional, linears: Mapping[str, Linear] | None = None) -> None:
+        """``functional`` is :mod:`torch.nn.functional`, or a substitute that defers weight gradients. ``linears``: by the name of a matrix
+        of one VNode, the implementation that :meth:`linear` uses for it instead of that of ``functional``."""
+        self.functional, self._linears = functional, linears or {}
 
     def dtype(self, settings: Settings) -> torch.dtype:
         return DTYPES[compute_dtype(settings)]
+
+    def linear(self, x: Tensor, weights: Weights, matrix: str, bias: str = "") -> Tensor:
+        return self._linears.get(matrix, self.functional.linear)(x, weights[matrix], weights.get(bias))
 
     def fan_out(self, tensor: Tensor, count: int) -> tuple[Tensor, ...]:
         return fan_out(tensor, (False,) * count)

@@ -1,39 +1,34 @@
-"""The arithmetic of a linear layer with a frozen weight and LoRA adapters."""
+"""The torch arithmetic of a linear layer with a frozen weight and LoRA adapters."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.model.declarations import AdapterPart
+from dcnr.compute.library import Linear
+from dcnr.model.catalogue.lora import Adapter
 
 
-class AdaptedFunctional:
-    """A substitute for ``torch.nn.functional`` in one call of a layer's kernel, whose ``linear`` adds the layer's adapters."""
+def adapted_linears(adapter: Adapter, own: Mapping[str, Tensor]) -> dict[str, Linear]:
+    """Returns the linear layer of each matrix that ``adapter`` adapts, by name. ``own`` are the parameters of the adapter's VNode."""
+    return {matrix: partial(_linear, adapter, own, matrix) for matrix in adapter.adapted}
 
-    def __init__(
-        self, parts: Sequence[AdapterPart], scale: float, layer: Mapping[str, Tensor], adapter: Mapping[str, Tensor]
-    ) -> None:
-        """``layer`` and ``adapter`` are the parameters of the two VNodes; the kernel must get the very tensors of ``layer``."""
-        self._parts, self._scale, self._layer, self._adapter = parts, scale, layer, adapter
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(functional, name)
-
-    def linear(self, x: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
-        parts = [part for part in self._parts if self._layer[part.matrix] is weight]
-        if not parts:
-            return functional.linear(x, weight, bias)
-        rows = [slice(part.first, part.first + part.rows) for part in parts]
-        matrices = [self._adapter[name] for part in parts for name in (part.a, part.b)]
-        if matrices[0].dim() == 3:
-            return _per_microbatch(functional.linear(x, weight, bias), x, self._scale, rows, matrices)
-        made: Tensor = _AdaptedLinear.apply(x, weight, bias, self._scale, rows, *matrices)  # type: ignore[no-untyped-call]
-        return made
+def _linear(
+    adapter: Adapter, own: Mapping[str, Tensor], matrix: str, x: Tensor, weight: Tensor, bias: Tensor | None
+) -> Tensor:
+    parts = [part for part in adapter.parts if part.matrix == matrix]
+    rows = [slice(part.first, part.first + part.rows) for part in parts]
+    matrices = [own[name] for part in parts for name in (part.a, part.b)]
+    if matrices[0].dim() == 3:
+        return _per_microbatch(functional.linear(x, weight, bias), x, adapter.scale, rows, matrices)
+    made: Tensor = _AdaptedLinear.apply(x, weight, bias, adapter.scale, rows, *matrices)  # type: ignore[no-untyped-call]
+    return made
 
 
 def _per_microbatch(result: Tensor, x: Tensor, scale: float, rows: list[slice], matrices: list[Tensor]) -> Tensor:

@@ -18,7 +18,7 @@ from torch import Tensor
 from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.library import LIBRARY, TorchLibrary
-from dcnr.compute.lora import AdaptedFunctional
+from dcnr.compute.lora import adapted_linears
 from dcnr.compute.padding import of_length, trained_positions, trimmed
 from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
@@ -252,10 +252,7 @@ class SegmentProgram:
                     weights[leaf.name] = tensor
                 its_library = library
                 if call.adapter is not None:
-                    adapted = AdaptedFunctional(
-                        call.adapter.parts, call.adapter.scale, weights, weights_of[call.adapter.vnode]
-                    )
-                    its_library = TorchLibrary(adapted)
+                    its_library = TorchLibrary(linears=adapted_linears(call.adapter, weights_of[call.adapter.vnode]))
                 given = [values.pop(index) if internal else taken[index] for internal, index in call.sources]
                 target, valid, gradient = None, 0, 0.0
                 if call.cost is not None:

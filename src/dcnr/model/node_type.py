@@ -163,6 +163,10 @@ class Library(Protocol):
         """The dtype in which a node with these settings computes."""
         ...
 
+    def linear(self, x: Tensor, weights: Weights, matrix: str, bias: str = "") -> Tensor:
+        """Returns ``x @ weights[matrix].T``, plus ``weights[bias]`` if the node has it. LoRA adapts only products that are computed here."""
+        ...
+
     def fan_out(self, tensor: Tensor, count: int) -> Tensors:
         """Copies of ``tensor`` for ``count`` uses, whose gradients are summed in their order."""
         ...

@@ -56,7 +56,7 @@ def _scores(settings: Settings, steps: int, width: int) -> int:
 def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
     """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
     size = integer(settings, "head_dim")
-    made = lib.functional.linear(tensor, weights[f"{name}.weight"], weights.get(f"{name}.bias"))
+    made = lib.linear(tensor, weights, f"{name}.weight", f"{name}.bias")
     part = made.view(*tensor.shape[:2], heads, size)
     gain = weights.get(f"{name}_norm.weight")
     if gain is not None:
@@ -184,7 +184,7 @@ def _attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> T
     )
     output = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
     if flag(settings, "output_projection"):
-        output = lib.functional.linear(output, weights["o.weight"], weights.get("o.bias"))
+        output = lib.linear(output, weights, "o.weight", "o.bias")
     return (output,)
 
 

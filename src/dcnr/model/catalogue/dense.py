@@ -46,7 +46,7 @@ def _linear_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
 
 
 def _linear(lib: Library, inputs: Tensors, weights: Weights, _: Call) -> Tensors:
-    return (lib.functional.linear(inputs[0], weights["weight"], weights.get("bias")),)
+    return (lib.linear(inputs[0], weights, "weight", "bias"),)
 
 
 def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | None) -> Settings:
