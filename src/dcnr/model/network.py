@@ -189,6 +189,11 @@ class Network:
         infos = (self.vnodes[cost.node_id] for cost in self.definition.costs)
         return tuple(cost_target(info.node.type, info.settings, info.inputs[0]) for info in infos)
 
+    def column_specs(self) -> dict[str, TensorSpec]:
+        """Returns the shape (without the batch axis) and dtype of each dataset column that inputs and losses read."""
+        inputs = {entry.column: TensorSpec(shape=entry.shape, dtype=entry.dtype) for entry in self.definition.inputs}
+        return inputs | dict(zip((cost.target for cost in self.definition.costs), self.cost_targets(), strict=True))
+
     def segments(self, placement: Mapping[VNodeId, str], only: frozenset[VNodeId] | None = None) -> tuple[Segment, ...]:
         """Returns the segments of a placement in topological order. ``only``: the VNodes that take part; inference leaves out losses.
 

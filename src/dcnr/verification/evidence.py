@@ -35,17 +35,12 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
     if not complete:
         return _not_compared("it contains only what was signed, not the data from which the step can be computed again")
     threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
-
-    def recomputed(portable: bool) -> Any:
-        (report,) = run_child("dcnr.verification.evidence_child", [path, threads, int(portable)], threads, portable)
-        return report
-
     try:
-        report = recomputed(evidence.portable)
+        report = _recomputed(path, threads, evidence.portable)
     except ComputeError:
         if not (evidence.portable and isinstance(evidence, WrongSum)):
             raise
-        report = recomputed(False)  # This machine may lack the portable kernels.
+        report = _recomputed(path, threads, False)  # This machine may lack the portable kernels.
     numeric_class = evidence.claim.numeric_class
     if isinstance(evidence, WrongSum) and "distance" in report:
         return _judge_distance(evidence, report["distance"], report["may_be_rounding"])
@@ -57,11 +52,17 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
     return {"result": WRONG if report["differences"] else NOT_WRONG, "differences": report["differences"]}
 
 
+def _recomputed(path: Path, threads: int, portable: bool) -> Any:
+    (report,) = run_child("dcnr.verification.evidence_child", [path, threads, int(portable)], threads, portable)
+    return report
+
+
 def _judge_distance(evidence: WrongSum, distance: float, may_be_rounding: bool) -> dict[str, Any]:
     """Returns the verdict on a sum of a mixed session, from its ``distance`` to this machine's as a multiple of the tolerance."""
-    claimed, apart = evidence.claim, f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
+    claimed = evidence.claim
+    difference = f"the sum of the gradients or a loss, by {distance:.3g} times the tolerance"
     if not may_be_rounding:
-        return {"result": WRONG, "differences": [apart], "distance": distance}
+        return {"result": WRONG, "differences": [difference], "distance": distance}
     if evidence.claimed and not any(other.shares_bits(claimed) for other in evidence.others):
         return {"result": NOT_WRONG, "differences": [], "distance": distance}
     return _not_compared(
@@ -79,10 +80,10 @@ def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> d
         return _not_compared("it does not contain the weights, which are too large or not stored any more")
     answer, model = evidence.answer, analyse(from_canonical_json(evidence.definition))
     for threads in dict.fromkeys(threads_for(model, most) for most in SERVING_THREADS):
-        (report,) = run_child("dcnr.verification.evidence_child", [path, threads], threads, portable=False)
+        report = _recomputed(path, threads, False)
         if report["serving_class"] == answer.serving_class:
             pairs = enumerate(zip(answer.tokens, report["tokens"], strict=True), 1)
-            wrong = [f"token {place} is {ours}, expected {theirs}" for place, (ours, theirs) in pairs if ours != theirs]
+            wrong = [f"token {index} is {ours}, expected {theirs}" for index, (ours, theirs) in pairs if ours != theirs]
             return {"result": WRONG if wrong else NOT_WRONG, "differences": wrong[:1]}
     return _not_compared(
         f"the response was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "

@@ -14,10 +14,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from dcnr.compute.environment import adopt_class
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
-from dcnr.inference.validation import check as check_question
+from dcnr.inference.validation import check as check_request
 from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Release, Send, TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -35,7 +36,7 @@ from dcnr.trust.evidence import Evidence, from_file
 from dcnr.trust.receipts import StepReceipt
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
-from dcnr.verification.evidence_sum import summed_again
+from dcnr.verification.evidence_sum import recompute_sum
 
 NOBODY = PeerId("")
 
@@ -151,13 +152,10 @@ class Rerun:
 
     def _rows(self, column: str) -> TensorRef:
         """Returns one column of the current microbatch's examples, with the dtype and shape that the model declares."""
-        definition = self.network.definition
-        costs = zip(definition.costs, self.network.cost_targets(), strict=True)
-        specs = {entry.column: (entry.dtype, entry.shape) for entry in definition.inputs}
-        specs |= {cost.target: (target.dtype, target.shape) for cost, target in costs}
-        dtype, shape = specs[column]
+        spec = self.network.column_specs()[column]
         sha256 = self._claim.rows[column][self._microbatch]
-        return self._tensor(TensorRef(handle=Handle(0), shape=(self._rows_each, *shape), dtype=dtype, digest=sha256))
+        shape = (self._rows_each, *spec.shape)
+        return self._tensor(TensorRef(handle=Handle(0), shape=shape, dtype=spec.dtype, digest=sha256))
 
     def _tensor(self, ref: TensorRef, *, trimmed: bool = False) -> TensorRef:
         data = self._objects[Sha256(ref.digest or "")]
@@ -191,7 +189,16 @@ def differences(claimed: StepReceipt, computed: StepReceipt, network: Network) -
     return wrong
 
 
-def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
+def recompute_step(evidence: Evidence, objects: Mapping[Sha256, bytes]) -> dict[str, object]:
+    """Recomputes a pipeline stage's step. Returns this machine's numeric class and, if it is the PNode's, the differences."""
+    numeric_class = adopt_class(evidence.claim.numeric_class, evidence.threads, evidence.portable)
+    if numeric_class != evidence.claim.numeric_class:
+        return {"numeric_class": numeric_class}
+    rerun = Rerun(evidence, objects)
+    return {"numeric_class": numeric_class, "differences": differences(evidence.claim, rerun.run(), rerun.network)}
+
+
+def regenerate_response(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
     """Regenerates a disputed inference response. Returns this machine's serving class and, if it matches, the tokens."""
     from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher
     from dcnr.inference.engine import Engine
@@ -227,7 +234,7 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     )
     matcher = None
     try:
-        check_question(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
+        check_request(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
         if answer.constraint and answer.tokenizer:
             vocabulary = load_vocabulary(objects[answer.tokenizer], model.vocabulary)
             matcher = GrammarMatcher(Grammar(vocabulary, answer.constraint.grammar, math.inf), ask, len(answer.tokens))
@@ -242,28 +249,19 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     return {"serving_class": serving_class, "tokens": tokens}
 
 
-def check(path: Path, threads: int, portable: bool = False) -> dict[str, object]:
-    """Verifies the evidence file at ``path``, recomputes its step, sum or response, and returns the result to print."""
+@json_lines
+def main() -> Iterator[dict[str, object]]:
+    """Verifies the evidence file, and recomputes its response, sum or step."""
+    path, threads, portable = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"]
+    node_packages.install()
     opened, objects = from_file(path.read_bytes(), verify)
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):
-        return drawn_again(evidence, objects, threads)
-    if isinstance(evidence, WrongSum):
-        return summed_again(evidence, objects, portable)
-    from dcnr.compute.environment import adopt_class
-
-    numeric_class = adopt_class(evidence.claim.numeric_class, evidence.threads, evidence.portable)
-    if numeric_class != evidence.claim.numeric_class:
-        return {"numeric_class": numeric_class}
-    rerun = Rerun(evidence, objects)
-    computed = rerun.run()
-    return {"numeric_class": numeric_class, "differences": differences(evidence.claim, computed, rerun.network)}
-
-
-@json_lines
-def main() -> Iterator[dict[str, object]]:
-    node_packages.install()
-    yield check(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"])
+        yield regenerate_response(evidence, objects, threads)
+    elif isinstance(evidence, WrongSum):
+        yield recompute_sum(evidence, objects, portable)
+    else:
+        yield recompute_step(evidence, objects)
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ class _Objects:
         return sha256
 
 
-def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable: bool) -> dict[str, object]:
+def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable: bool) -> dict[str, object]:
     """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences; otherwise,
     for a mixed session, the distance as a multiple of the tolerance. Raises :class:`ComputeError` if the evidence does not suffice."""
     claimed, record = evidence.claim, Record.from_bytes(evidence.record)
@@ -65,12 +65,10 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable: 
     if version != claimed.version or not numbers:
         raise ComputeError("the weights or the microbatches of the evidence are not those that the PNode has signed")
     network = record.computed(analyse(from_canonical_json(evidence.definition)))
-    specs = {entry.column: (entry.dtype, entry.shape) for entry in network.definition.inputs}
-    costs = zip(network.definition.costs, network.cost_targets(), strict=True)
-    specs |= {cost.target: (target.dtype, target.shape) for cost, target in costs}
 
     def rows(column: str, sha256: Sha256) -> TensorRef:
-        dtype, shape = specs[column][0], (record.recipe.rows, *specs[column][1])
+        spec = network.column_specs()[column]
+        dtype, shape = spec.dtype, (record.recipe.rows, *spec.shape)
         tensor = table.backend.empty(shape, dtype)
         if len(table.backend.view(tensor)) != len(objects[sha256]):
             raise ComputeError(f"the rows of column {column} in the evidence do not have the shape {list(shape)}")

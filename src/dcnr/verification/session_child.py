@@ -16,15 +16,16 @@ from typing import Any
 import numpy as np
 
 from dcnr.client.blocking import Client
+from dcnr.compute.environment import adopt_class
 from dcnr.errors import Refused
 from dcnr.ids import VNodeId
-from dcnr.model.graph import Definition, from_canonical_json
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
 from dcnr.protocol.messages import RowsRef
 from dcnr.roles.child import json_lines
 from dcnr.roles.client import connect
-from dcnr.session.columns import applied
 from dcnr.session.record import Record
 from dcnr.trust.recomputation import state_file
 
@@ -35,28 +36,22 @@ class NetworkRows:
     def __init__(self, net: Client, session: str, record: Record, columns: Sequence[str]) -> None:
         self.total = record.rows_train
         self._net, self._session, self._record, self._columns = net, session, record, tuple(columns)
-        self._token = ""
+        self._token = net.session(session).files().rows_token
         self._rows: tuple[int, ...] = ()
         self._fetched: dict[str, np.ndarray[Any, Any]] = {}
 
     def take(self, column: str, rows: Sequence[int]) -> np.ndarray[Any, Any]:
         """Returns one column of the given examples. All columns are fetched at once and cached for the next call."""
         if tuple(rows) != self._rows:
-            self._fetched = self._fetch(tuple(rows))
+            try:
+                self._fetched = self._fetch(tuple(rows))
+            except Refused:  # Recomputing may take longer than a token is valid.
+                self._token = self._net.session(self._session).files().rows_token
+                self._fetched = self._fetch(tuple(rows))
             self._rows = tuple(rows)
         return self._fetched[column]
 
     def _fetch(self, rows: tuple[int, ...]) -> dict[str, np.ndarray[Any, Any]]:
-        if self._token:
-            try:
-                return self._ask(rows)
-            except Refused:
-                # Recomputing may take longer than a token is valid.
-                pass
-        self._token = self._net.session(self._session).files().rows_token
-        return self._ask(rows)
-
-    def _ask(self, rows: tuple[int, ...]) -> dict[str, np.ndarray[Any, Any]]:
         reference = RowsRef(
             dataset=self._record.dataset,
             split="train",
@@ -68,12 +63,6 @@ class NetworkRows:
         return self._net.columns(reference)
 
 
-def columns_of(definition: Definition) -> list[str]:
-    """Columns of the dataset that the model reads, each once."""
-    names = [spec.column for spec in definition.inputs] + [cost.target for cost in definition.costs]
-    return list(dict.fromkeys(names))
-
-
 def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
     return {vnode: hashlib.sha256(data).hexdigest() for vnode, data in objects.items()}
 
@@ -82,14 +71,14 @@ def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, ste
     """Returns the L2 distance between the recomputed weights and the session's after ``step``, relative to the norm of those."""
     from dcnr.compute.state_object import read_weights
 
-    apart = norm = 0.0
+    squares = norm = 0.0
     for vnode, data in ours.items():
         specs = {f"param.{spec.name}": (spec.dtype, spec.shape) for spec in network.vnodes[vnode].parameters}
         theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs)
         for key, tensor in read_weights(data, specs).items():
-            apart += float((tensor.double() - theirs[key]).square().sum())
+            squares += float((tensor.double() - theirs[key]).square().sum())
             norm += float(theirs[key].double().square().sum())
-    return math.sqrt(apart / (norm or 1.0))
+    return math.sqrt(squares / (norm or 1.0))
 
 
 @json_lines
@@ -99,8 +88,6 @@ def main() -> Iterator[dict[str, Any]]:
     folder, portable = Path(sys.argv[1]), sys.argv[2] == "1"
     node_packages.install()
     request = json.loads((folder / "request.json").read_text())
-    from dcnr.compute.environment import adopt_class
-
     numeric_class = adopt_class(request["numeric_class"], request["threads"], portable)
     from dcnr.compute.portable import is_supported
     from dcnr.oracle import Trainer
@@ -109,8 +96,9 @@ def main() -> Iterator[dict[str, Any]]:
     record = Record.from_bytes((folder / "record.json").read_bytes())
     definition = from_canonical_json((folder / "definition.json").read_bytes())
     commits = set(request["commits"])
+    columns = list(record.computed(analyse(definition)).column_specs())
     with connect(request["address"]) as net:
-        rows = NetworkRows(net, request["session"], record, columns_of(applied(definition, record.recipe.columns)))
+        rows = NetworkRows(net, request["session"], record, columns)
         trainer = Trainer(definition, record.recipe, rows, rewrites=record.rewrites)
         frozen = {}
         if request["base_vnodes"]:

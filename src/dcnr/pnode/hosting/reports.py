@@ -10,7 +10,6 @@ from dcnr.config import Limits
 from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Effect, Send
 from dcnr.model.network import Network, Segment
-from dcnr.model.node_type import TensorSpec
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 
@@ -23,12 +22,10 @@ def begins_with_updates(network: Network, segments: Sequence[Segment], recipe: R
 
     That holds if all first segments have trained weights, and the batch is small enough for PNodes to prefetch it.
     """
-    definition = network.definition
-    columns = {entry.column: TensorSpec(shape=entry.shape, dtype=entry.dtype) for entry in definition.inputs}
-    columns |= zip((cost.target for cost in definition.costs), network.cost_targets(), strict=True)
+    example_bytes = sum(column.bytes for column in network.column_specs().values())
     return (
         recipe.clips_network
-        and recipe.batch_size * sum(column.bytes for column in columns.values()) <= limits.rows_ahead_bytes
+        and recipe.batch_size * example_bytes <= limits.rows_ahead_bytes
         and all(any(map(network.uses, segment.states)) for segment in segments if not segment.in_edges)
     )
 
