@@ -17,12 +17,12 @@ from dcnr.cli.connection import open_client, state_folder
 from dcnr.cli.flags import headings
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.parsing import parse_names
 from dcnr.cli.show.charter import LISTS, charter_values, print_changes, print_charter, say_next
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
+from dcnr.system.addresses import parse_names
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft

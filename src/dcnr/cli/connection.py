@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.cli.parsing import parse_hosts
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
+from dcnr.system.addresses import parse_hosts
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -12,7 +12,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import ClassesOption, DataFromOption, JsonOption, NetworkOption, SkipOption, YesOption
-from dcnr.cli.parsing import parse_columns, parse_names
+from dcnr.cli.parsing import parse_columns
 from dcnr.cli.show.output import (
     command,
     number,
@@ -26,6 +26,7 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
+from dcnr.system.addresses import parse_names
 
 SHOWN_COLUMNS = 20
 """Maximum number of dataset columns that ``dcnr data show`` lists."""

@@ -15,10 +15,10 @@ import typer
 from dcnr.cli.connection import find_network, state_folder
 from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
-from dcnr.cli.parsing import parse_listen, parse_names
 from dcnr.cli.show.output import command, say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.system.addresses import parse_listen, parse_names
 
 if TYPE_CHECKING:
     import ssl

@@ -31,17 +31,11 @@ from dcnr.cli.options import (
     MemoryOption,
     PNodeHomeOption,
 )
-from dcnr.cli.parsing import (
-    parse_cache_limit,
-    parse_gpu,
-    parse_group,
-    parse_listen,
-    parse_proxy,
-    read_invite,
-)
+from dcnr.cli.parsing import parse_cache_limit, parse_gpu, parse_group, read_invite
 from dcnr.cli.show.output import command, say
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.system.addresses import parse_listen, parse_proxy
 
 if TYPE_CHECKING:
     from dcnr.roles.volunteer import DashboardOptions

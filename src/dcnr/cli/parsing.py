@@ -6,7 +6,6 @@ import os
 import re
 import sys
 from collections.abc import Iterable
-from contextlib import suppress
 from inspect import signature
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,14 +14,13 @@ from dcnr.config import GROUP_SECRET_DIGITS, LIMITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, is_invite, parse_invite
 from dcnr.model.lora import LoRA
+from dcnr.system.addresses import hide_argument, parse_listen
 from dcnr.system.sizes import parse_size as parse_size
 
 if TYPE_CHECKING:
     from dcnr.model.graph import Definition
     from dcnr.model.network import Network
     from dcnr.session.recipe import Optimizer
-
-PORT_MOST = 65535
 
 
 def parse_memory(text: str | None) -> int | None:
@@ -48,28 +46,11 @@ def parse_cache_limit(text: str | None) -> int:
     return LIMITS.weight_cache_bytes if text is None else parse_size(text, "--cache-limit")
 
 
-def parse_listen(text: str, option: str = "--listen") -> str:
-    """Parses ``HOST:PORT`` or ``PORT``. Refuses ports above 65535, which would wrap around silently."""
-    host, _, port = text.rpartition(":")
-    if not (port.isascii() and port.isdecimal()) or int(port) > PORT_MOST:
-        raise UsageError(f"{option} takes HOST:PORT with a port up to {PORT_MOST}, found {text!r}")
-    return f"{host or '127.0.0.1'}:{port}"
-
-
-def parse_ports(text: str, option: str) -> range:
-    """Parse ``FIRST-LAST`` or ``FIRST``. Raises :class:`UsageError`."""
-    match = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text, re.ASCII)
-    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
-    if not 0 < first <= last <= PORT_MOST:
-        raise UsageError(f"{option} takes ports from 1 to {PORT_MOST} as FIRST-LAST or FIRST, found {text!r}")
-    return range(first, last + 1)
-
-
 def typed_invite(text: str) -> Invite:
     """Parses an invite, and hides its secret key from the process list."""
     invite = parse_invite(text)
     if invite.join_key:
-        _hide(text.partition("#")[2])
+        hide_argument(text.partition("#")[2])
     return invite
 
 
@@ -89,29 +70,8 @@ def parse_group(code: str, lead: str | None) -> tuple[str, str]:
     secret, _, address = code.partition("@")
     if not re.fullmatch(f"[0-9a-f]{{{GROUP_SECRET_DIGITS}}}", secret):
         raise UsageError("--group takes SECRET@HOST:PORT, as a PNode with --lead prints it")
-    _hide(secret)
+    hide_argument(secret)
     return secret, parse_listen(address, "--group SECRET@")
-
-
-def _hide(secret: str) -> None:
-    """Removes ``secret`` from this process's command line, which every user of the machine can read."""
-    with suppress(ImportError):  # Only Linux has it.
-        from setproctitle import getproctitle, setproctitle
-
-        setproctitle(getproctitle().replace(secret, "..."))
-
-
-def parse_proxy(text: str) -> str:
-    """Checks that ``text`` is empty or ``http://[NAME[:PASSWORD]@]HOST:PORT``: gRPC would silently ignore a URL that it cannot parse. Hides
-    name and password from the process list."""
-    if text and not re.fullmatch(r"http://([^@/?#\s]+@)?[^@/?#\s]+:\d+/?", text):
-        raise UsageError(
-            f"--http-proxy takes http://HOST:PORT, found {text!r}. A name and password before it have %23 for # and %40 for @"
-        )
-    login = text.removeprefix("http://").rpartition("@")[0]
-    if ":" in login:
-        _hide(f"{login}@")
-    return text
 
 
 def parse_columns(given: Iterable[str]) -> dict[str, str | list[str]]:
@@ -130,10 +90,6 @@ def parse_columns(given: Iterable[str]) -> dict[str, str | list[str]]:
                 raise UsageError(f"--column: found two columns for {name!r}, {by_name[name][0]!r} and {column!r}")
             last = name
     return {name: columns[0] if len(columns) == 1 else columns for name, columns in by_name.items()}
-
-
-def parse_names(text: str) -> tuple[str, ...]:
-    return tuple(name for part in text.split(",") if (name := part.strip()))
 
 
 def read_model(text: str) -> Definition | str:
@@ -180,12 +136,3 @@ def make_lora(wanted: bool, rank: int | None, alpha: float | None, targets: str)
     if not wanted and rank is None and alpha is None and not targets:
         return None
     return LoRA(LoRA().rank if rank is None else rank, alpha, targets)
-
-
-def parse_hosts(text: str) -> tuple[str, ...]:
-    """Parse ``HOST[:PORT],s3://BUCKET,...``. Raises :class:`UsageError`."""
-    hosts = parse_names(text.lower())
-    for host in hosts:
-        if "/" in host.removeprefix("s3://") or "@" in host:
-            raise UsageError(f"--data-from takes HOST, HOST:PORT or s3://BUCKET, found {host!r}")
-    return hosts

@@ -26,22 +26,12 @@ from dcnr.cli.options import (
     MemoryOption,
     PortableOption,
 )
-from dcnr.cli.parsing import (
-    parse_cache_limit,
-    parse_gpu,
-    parse_group,
-    parse_hosts,
-    parse_listen,
-    parse_memory,
-    parse_ports,
-    parse_proxy,
-    parse_size,
-    typed_invite,
-)
+from dcnr.cli.parsing import parse_cache_limit, parse_gpu, parse_group, parse_memory, parse_size, typed_invite
 from dcnr.cli.show.output import command, say
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
+from dcnr.system.addresses import parse_hosts, parse_listen, parse_ports, parse_proxy
 
 
 @headings(

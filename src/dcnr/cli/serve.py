@@ -21,9 +21,9 @@ from dcnr.cli.gateway import (
 )
 from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.options import NetworkOption, YesOption
-from dcnr.cli.parsing import parse_listen
 from dcnr.cli.show.output import command, say, warn
 from dcnr.errors import AddressInUse, UsageError
+from dcnr.system.addresses import parse_listen
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -24,7 +24,7 @@ from dcnr.cli.options import (
     SkipOption,
     YesOption,
 )
-from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, parse_names, read_model
+from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, read_model
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
@@ -33,6 +33,7 @@ from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
 from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
 from dcnr.session.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
+from dcnr.system.addresses import parse_names
 
 BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""

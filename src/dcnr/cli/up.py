@@ -38,19 +38,12 @@ from dcnr.cli.options import (
     TablesFromOption,
     UpnpOption,
 )
-from dcnr.cli.parsing import (
-    PORT_MOST,
-    parse_cache_limit,
-    parse_gpu,
-    parse_hosts,
-    parse_listen,
-    parse_memory,
-    parse_ports,
-)
+from dcnr.cli.parsing import parse_cache_limit, parse_gpu, parse_memory
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import command, say, warn
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
+from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 
 if TYPE_CHECKING:
     from dcnr.runtime.supervisor import Child

@@ -17,7 +17,7 @@ from dcnr.errors import UsageError
 from dcnr.model.memory import mb
 from dcnr.pnode.limits import DAY_MINUTES, DAYS, WEEK_MINUTES, Hours, VolunteerLimits
 from dcnr.runtime.durable import replacing
-from dcnr.system.sizes import parse_size
+from dcnr.system.sizes import parse_rate, parse_size_from
 
 SETTINGS = "join.json"
 PAUSED = "paused"
@@ -38,12 +38,6 @@ def _share(text: str, option: str) -> float:
     if match is None or not _PERCENT_LEAST <= float(match[1]) <= 100:
         raise UsageError(f"{option} takes a percentage from {_PERCENT_LEAST} to 100, such as 50%, found {text!r}")
     return float(match[1]) / 100
-
-
-def _size(least: str, why: str, text: str, option: str) -> int:
-    if (size := parse_size(text, option)) < parse_size(least):
-        raise UsageError(f"{option} {text}: expected at least {least}, because {why}")
-    return size
 
 
 def _hours(text: str, option: str) -> Hours:
@@ -99,17 +93,13 @@ def _clock(minute: int) -> str:
     return f"{minute // 60:02}:{minute % 60:02}"
 
 
-def _rate(text: str, option: str) -> int:
-    return _size("1000", "keepalives need some of it", text.removesuffix("/s"), option)
-
-
 PARSERS: dict[str, Callable[[str, str], Any]] = {
     "cpu": _share,
-    "memory": partial(_size, "1", "a PNode without memory cannot host anything"),
-    "disk": partial(_size, "64M", "logs and the smallest sessions need that"),
-    "up": _rate,
-    "down": _rate,
-    "traffic": partial(_size, "1M", "heartbeats alone need that in an hour"),
+    "memory": partial(parse_size_from, "1", "a PNode without memory cannot host anything"),
+    "disk": partial(parse_size_from, "64M", "logs and the smallest sessions need that"),
+    "up": parse_rate,
+    "down": parse_rate,
+    "traffic": partial(parse_size_from, "1M", "heartbeats alone need that in an hour"),
     "hours": _hours,
 }
 """The parser of each limit that has a value. It gets the text, and the option's name for errors."""

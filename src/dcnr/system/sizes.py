@@ -21,6 +21,18 @@ def parse_size(text: str, what: str = "a size") -> int:
     return int(count)
 
 
+def parse_size_from(least: str, why: str, text: str, option: str) -> int:
+    """Parses a size, and refuses one below ``least`` with the reason ``why``."""
+    if (count := parse_size(text, option)) < parse_size(least):
+        raise UsageError(f"{option} {text}: expected at least {least}, because {why}")
+    return count
+
+
+def parse_rate(text: str, option: str) -> int:
+    """Parses a limit of all traffic, such as ``500K`` or ``2MiB/s``, into bytes per second."""
+    return parse_size_from("1000", "keepalives need some of it", text.strip().removesuffix("/s"), option)
+
+
 def size(count: float) -> str:
     """Format a number of bytes in binary units."""
     for unit in ("B", "KiB", "MiB", "GiB"):
