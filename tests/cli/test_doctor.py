@@ -22,13 +22,13 @@ from dcnr.cli.doctor.doctor import (
     check_reachability,
     check_store,
 )
-from dcnr.cli.parsing import parse_size
 from dcnr.errors import UsageError
 from dcnr.ids import Incarnation, PeerId
 from dcnr.protocol.messages import CannotReach, Capabilities, Descriptor, NodeInfo
 from dcnr.store.opening import open_store
 from dcnr.system.addresses import parse_listen
 from dcnr.system.home import HomeFolder
+from dcnr.system.sizes import parse_size
 
 
 @pytest.fixture(autouse=True)

@@ -53,7 +53,10 @@ def test_a_release_is_fetched_once_passed_on_and_evicted_by_the_next(tmp_path: P
         train("large", gradient_bits=8)
         until(lambda: cache(1) == released)
 
-    with LocalNetwork(network.home, 1, 1, cache_limit_bytes=1 << 20) as network, dcnr.connect(network.address) as net:
+    with (
+        LocalNetwork(network.home, 1, 1, pnode_arguments=["--cache-limit=1M"]) as network,
+        dcnr.connect(network.address) as net,
+    ):
         net.add_release(small, name="small")
         train("small")
         kept = list(network.pnodes[0].home.glob("serving/*"))

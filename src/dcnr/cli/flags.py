@@ -1,29 +1,54 @@
-"""Flags that are generated from the declarations of training options, and the grouping of a command's flags under headings."""
+"""Flags that are generated from the declarations of training and PNode options, and the grouping of a command's flags under headings."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
 from copy import copy
+from dataclasses import fields
 from typing import Annotated, Any, get_args
 
 import typer
 
 from dcnr.client.train_options import TrainOptions
+from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.session.options import options_of
 
 Command = Callable[..., None]
 TRAINING = options_of(TrainOptions)
+PNODE = {one.metadata["name"] or one.name: one for one in fields(PNodeOptions) if one.metadata}
+"""The fields of a PNode's options that are flags, by the name of the flag."""
 
 
 def training_flags(*names: str) -> Callable[[Command], Command]:
     """Adds the named training options to a command, which gets their values as ``**options``."""
+    return _adding([*map(_training_flag, names)])
 
-    def decorate(command: Command) -> Command:
-        *own, _options = inspect.signature(command, eval_str=True).parameters.values()
-        return _with_parameters(command, [*own, *map(_flag, names)])
 
-    return decorate
+def pnode_flags(
+    command: str, *, remembered: bool = False, **changes: Mapping[str, Any]
+) -> Callable[[Command], Command]:
+    """Adds the PNode options of ``dcnr COMMAND`` to its function, which gets their unparsed values as ``**flags``.
+
+    ``remembered``: a flag that is not given is ``None``, and switches can be negated. ``changes``: other arguments of ``typer.Option``
+    for some flags, such as a help text.
+    """
+    names = (name for name, one in PNODE.items() if command in one.metadata["commands"])
+    return _adding([_pnode_flag(name, remembered, changes.get(name, {})) for name in names])
+
+
+def pnode_keywords(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Parses the values of :func:`pnode_flags` into keywords of ``run_pnode``. Raises :class:`UsageError`."""
+    keywords = {}
+    for name, value in flags.items():
+        declared, parse = PNODE[name], PNODE[name].metadata["parse"]
+        keywords[declared.name] = declared.default if value is None else parse(value, spelled(name)) if parse else value
+    return keywords
+
+
+def spelled(name: str) -> str:
+    """The flag of a parameter: ``--cache-limit`` for ``cache_limit``."""
+    return f"--{name.replace('_', '-')}"
 
 
 def headings(table: Mapping[str, str]) -> Callable[[Command], Command]:
@@ -44,14 +69,35 @@ def headings(table: Mapping[str, str]) -> Callable[[Command], Command]:
     return decorate
 
 
-def _flag(name: str) -> inspect.Parameter:
+def _training_flag(name: str) -> inspect.Parameter:
     declared, about = TRAINING[name], TRAINING[name].metadata
-    kind: Any = {"int": int, "float": float, "str": str, "bool": bool}[str(declared.type).removesuffix(" | None")]
-    default = None if about["unset"] else declared.default
+    kind = {"int": int, "float": float, "str": str, "bool": bool}[str(declared.type).removesuffix(" | None")]
     shown = f" Default: {declared.default}." if about["unset"] and declared.default else ""
-    flag = typer.Option(f"--{name.replace('_', '-')}", help=about["help"] + shown, **about["flag"])
+    flag = typer.Option(spelled(name), help=about["help"] + shown, **about["flag"])
+    return _parameter(name, kind, None if about["unset"] else declared.default, flag)
+
+
+def _pnode_flag(name: str, remembered: bool, changes: Mapping[str, Any]) -> inspect.Parameter:
+    declared, shown = PNODE[name], {**PNODE[name].metadata["flag"], **changes}
+    kind = str if declared.metadata["parse"] or declared.default is None else type(declared.default)
+    default = shown.pop("default", None if kind is str else declared.default)
+    negation = f"/{spelled(f'no_{name}')}" if remembered and kind is bool else ""
+    return _parameter(name, kind, None if remembered else default, typer.Option(spelled(name) + negation, **shown))
+
+
+def _parameter(name: str, kind: Any, default: object, flag: object) -> inspect.Parameter:
     annotation = Annotated[kind | None if default is None else kind, flag]  # type: ignore[valid-type]
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+
+
+def _adding(generated: list[inspect.Parameter]) -> Callable[[Command], Command]:
+    """Returns a decorator that replaces the ``**`` parameter of a command by ``generated``."""
+
+    def decorate(command: Command) -> Command:
+        *own, _rest = inspect.signature(command, eval_str=True).parameters.values()
+        return _with_parameters(command, [*own, *generated])
+
+    return decorate
 
 
 def _with_parameters(command: Command, parameters: list[inspect.Parameter]) -> Command:

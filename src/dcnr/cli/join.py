@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import signal
 import sys
@@ -14,28 +13,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.flags import headings
+from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import has_packages, is_local
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
-from dcnr.cli.options import (
-    MACHINE_NAME,
-    PORTABLE,
-    RELAY,
-    CacheLimitOption,
-    DeviceOption,
-    GpuMemoryOption,
-    GroupOption,
-    KeepAwakeOption,
-    LeadOption,
-    MemoryOption,
-    PNodeHomeOption,
-)
-from dcnr.cli.parsing import parse_cache_limit, parse_gpu, parse_group, read_invite
+from dcnr.cli.options import GroupOption, KeepAwakeOption, PNodeHomeOption
+from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import command, say
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
-from dcnr.system.addresses import parse_listen, parse_proxy
+from dcnr.system.addresses import parse_listen
 
 if TYPE_CHECKING:
     from dcnr.roles.volunteer import DashboardOptions
@@ -60,6 +47,14 @@ def _home(given: Path | None) -> Path:
         "Group of machines": "lead group",
     }
 )
+@pnode_flags(
+    "join",
+    remembered=True,
+    threads={"help": "Threads that compute. Default: half of the cores.", "max": None},
+    listen={"help": "Address that others connect to. Default: every address, from port 50051 on."},
+    http_proxy={"help": "Proxy for all connections that are opened here, as http://HOST:PORT."},
+    low_priority={"help": "Yield the processor to other programs, and rest while they need all of it. Default: on."},
+)
 @command
 def join(
     invite: Annotated[
@@ -68,38 +63,10 @@ def join(
             help="The invite, as `dcnr invite` prints it, a file that has it, or - for standard input. Only needed the first time."
         ),
     ] = None,
-    memory: MemoryOption = None,
-    threads: Annotated[
-        int | None, typer.Option(min=1, help="Threads that compute. Default: half of the cores.")
-    ] = None,
-    device: DeviceOption = None,
-    gpu_memory: GpuMemoryOption = None,
-    portable: Annotated[bool | None, typer.Option("--portable/--no-portable", help=PORTABLE)] = None,
-    cache_limit: CacheLimitOption = None,
-    up: Annotated[
-        str | None,
-        typer.Option(metavar="SIZE", help="Maximum bytes per second to send, such as 500K. Default: unlimited."),
-    ] = None,
-    down: Annotated[
-        str | None, typer.Option(metavar="SIZE", help="Maximum bytes per second to receive. Default: unlimited.")
-    ] = None,
-    listen: Annotated[
-        str | None,
-        typer.Option(
-            metavar="ADDR", help="Address that others connect to. Default: every address, from port 50051 on."
-        ),
-    ] = None,
-    relay: Annotated[bool | None, typer.Option("--relay/--no-relay", help=RELAY)] = None,
     lan: Annotated[
         bool,
         typer.Option("--lan", help="Join the open community that is found on the local network, without an invite."),
     ] = False,
-    http_proxy: Annotated[
-        str | None,
-        typer.Option(metavar="URL", help="Proxy for all connections that are opened here, as http://HOST:PORT."),
-    ] = None,
-    name: Annotated[str | None, typer.Option(help=MACHINE_NAME)] = None,
-    lead: LeadOption = None,
     group: GroupOption = None,
     http: Annotated[
         str | None,
@@ -109,13 +76,6 @@ def join(
         ),
     ] = None,
     keep_awake: KeepAwakeOption = None,
-    low_priority: Annotated[
-        bool | None,
-        typer.Option(
-            "--low-priority/--no-low-priority",
-            help="Yield the processor to other programs, and rest while they need all of it. Default: on.",
-        ),
-    ] = None,
     metrics: MetricsOption = None,
     misbehave: MisbehaveOption = None,
     defaults: Annotated[
@@ -126,6 +86,7 @@ def join(
         ),
     ] = False,
     home: PNodeHomeOption = None,
+    **flags: Any,
 ) -> None:
     """Offer this machine to a community until Ctrl-C. Shows what it does, and why it waits.
 
@@ -134,7 +95,7 @@ def join(
     """
     from dcnr.membership.names import check_machine_name
     from dcnr.roles.capabilities import usable_cores
-    from dcnr.roles.group import run_member
+    from dcnr.roles.group import MEMBER_OPTIONS, run_member
     from dcnr.roles.pnode import run_pnode
     from dcnr.system import settings
     from dcnr.system.home import community_of
@@ -151,19 +112,8 @@ def join(
         raise UsageError("--lan finds a community by itself: leave out the invite")
     if group and (lan or invite):
         raise UsageError("a group machine only speaks to its leader, which joins the community: use --group alone")
-    given: dict[str, Any] = {
-        "memory": memory,
-        "threads": threads,
-        "device": device,
-        "gpu_memory": gpu_memory,
-        "portable": portable,
-        "cache_limit": cache_limit,
-        "up": up,
-        "down": down,
-        "listen": listen,
-        "relay": relay,
-        "http_proxy": http_proxy,
-        "name": name,
+    low_priority, lead = flags.pop("low_priority"), flags.pop("lead")
+    given = flags | {
         "http": http,
         "keep_awake": keep_awake,
         "no_low_priority": None if low_priority is None else not low_priority,
@@ -173,21 +123,11 @@ def join(
     }
     kept = settings.load(folder, forget=given if defaults else ())
     chosen = settings.merged(kept if (folder / "boot").exists() else settings.NEW_VOLUNTEER | kept, given)
-    limits, low_priority = settings.parse_limits(chosen), "no_low_priority" not in chosen
+    settings.parse_limits(chosen)
     check_machine_name(chosen.get("name", ""))
-    options: dict[str, Any] = {
-        "listen": parse_listen(chosen["listen"]) if "listen" in chosen else None,
-        "memory_bytes": limits.memory,
+    options = pnode_keywords({name: chosen.get(name) for name in (*flags, "lead")}) | {
         "threads": chosen.get("threads") or max(1, usable_cores() // 2),
-        **parse_gpu(chosen.get("device"), chosen.get("gpu_memory")),
-        "portable": chosen.get("portable", False),
-        "cache_limit_bytes": parse_cache_limit(chosen.get("cache_limit")),
-        "relay": chosen.get("relay", False),
-        "name": chosen.get("name", ""),
-        "http_proxy": parse_proxy(chosen.get("http_proxy", "")),
-        "up_bytes_per_s": limits.up or math.inf,
-        "down_bytes_per_s": limits.down or math.inf,
-        "lead": parse_listen(chosen["lead"], "--lead") if "lead" in chosen else "",
+        "low_priority": "no_low_priority" not in chosen,
     }
     page_at = _page_address(chosen["http"]) if "http" in chosen else ""
     # The home has the other options, and an invite may have come from standard input.
@@ -201,17 +141,8 @@ def join(
             raise UsageError("a group machine cannot misbehave on its own: use --misbehave at its leader")
         secret, leader = parse_group(chosen["group"], options["lead"])
         settings.save(folder, chosen)
-        run_member(
-            leader=leader,
-            secret=secret,
-            home=folder,
-            memory_bytes=options["memory_bytes"],
-            threads=options["threads"],
-            portable=options["portable"],
-            low_priority=low_priority,
-            tell=_tell,
-            restart_with=restart_with,
-        )
+        lent = {name: options[name] for name in MEMBER_OPTIONS}
+        run_member(leader=leader, secret=secret, home=folder, tell=_tell, restart_with=restart_with, **lent)
     target = _on_lan() if lan else read_invite(invite) if invite else _joined(folder)
     if invite and not (options["http_proxy"] or community_of(folder)):
         _check_loopback(target)
@@ -230,8 +161,7 @@ def join(
             bootstrap=(),
             invite=target,
             home=folder,
-            low_priority=low_priority,
-            yields=low_priority,
+            yields=options["low_priority"],
             serving_threads=options["threads"],
             **options,
             tell=_tell,
@@ -308,8 +238,7 @@ def _tell(sentence: str) -> None:
 
 def _typed(option: str, value: object) -> str:
     """Formats a saved option as a command-line flag for display, without the URL of a proxy, which may have a password."""
-    flag = f"--{option.replace('_', '-')}"
-    return flag if value is True or option == "http_proxy" else f"{flag} {value}"
+    return spelled(option) if value is True or option == "http_proxy" else f"{spelled(option)} {value}"
 
 
 def _on_lan() -> Invite:
@@ -387,9 +316,9 @@ def leave(home: PNodeHomeOption = None) -> None:
 
     from dcnr.cli.service.lifecycle import remove_services_of
     from dcnr.roles.joining import leave as forget
-    from dcnr.roles.pnode_options import PAUSED
     from dcnr.system.home_cleanup import clear
     from dcnr.system.home_lock import user_of
+    from dcnr.system.settings import PAUSED
 
     folder = _home(home)
     community = _joined(folder).community

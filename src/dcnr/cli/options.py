@@ -86,14 +86,6 @@ LogDirOption = Annotated[
 
 ORCHESTRATOR = "127.0.0.1:50050"
 """Default address of an orchestrator."""
-LeadOption = Annotated[
-    str | None,
-    typer.Option(
-        "--lead",
-        metavar="ADDR",
-        help="Lead a group of machines that together hold a model too large for one: they join at this HOST:PORT of the local network.",
-    ),
-]
 GroupOption = Annotated[
     str | None,
     typer.Option(
@@ -102,29 +94,10 @@ GroupOption = Annotated[
         help="Run as a group machine instead of a PNode: lend memory and threads to the leader of a group, which prints this value.",
     ),
 ]
-MACHINE_NAME = "Name shown to others. Default: the host name; in a community, two words derived from its id."
-RELAY = (
-    "Let PNodes that cannot be reached directly use this machine as a relay. It must be reachable itself; up to 100 Mbit/s in each "
-    "direction for each of them."
-)
 InsecureOption = Annotated[
     bool,
     typer.Option(
         "--insecure", help="Allow addresses other than loopback. There is no authentication and no encryption."
-    ),
-]
-MemoryOption = Annotated[
-    str | None,
-    typer.Option(
-        "--memory", metavar="SIZE", help="Memory for the model, such as 2GiB. Default: half of what is available."
-    ),
-]
-CacheLimitOption = Annotated[
-    str | None,
-    typer.Option(
-        "--cache-limit",
-        metavar="SIZE",
-        help="Disk space of a PNode for the weights of models that it keeps between sessions, such as 10GiB. Default: 32GiB.",
     ),
 ]
 PNodeHomeOption = Annotated[
@@ -134,25 +107,6 @@ PNodeHomeOption = Annotated[
 KeepAwakeOption = Annotated[
     bool | None,
     typer.Option("--keep-awake/--no-keep-awake", help="Keep this machine from sleeping while it computes."),
-]
-PORTABLE = (
-    "Also compute pipelines with the portable kernels, which give the same bits on x86 CPUs with AVX2 and can be slower. Data-parallel "
-    "sessions need no option."
-)
-PortableOption = Annotated[bool, typer.Option("--portable", help=PORTABLE)]
-DeviceOption = Annotated[
-    str | None,
-    typer.Option(
-        "--device",
-        metavar="DEVICE",
-        help="The GPU for sessions with --exact mixed: auto (one that torch finds), cpu (none), cuda:N or mps. Default: auto.",
-    ),
-]
-GpuMemoryOption = Annotated[
-    str | None,
-    typer.Option(
-        "--gpu-memory", metavar="SIZE", help="GPU memory to use, such as 4GiB. Default: 80 % of what is free."
-    ),
 ]
 StoreOption = Annotated[
     str | None,

@@ -10,40 +10,16 @@ from inspect import signature
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.config import GROUP_SECRET_DIGITS, LIMITS
+from dcnr.config import GROUP_SECRET_DIGITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, is_invite, parse_invite
 from dcnr.model.lora import LoRA
 from dcnr.system.addresses import hide_argument, parse_listen
-from dcnr.system.sizes import parse_size as parse_size
 
 if TYPE_CHECKING:
     from dcnr.model.graph import Definition
     from dcnr.model.network import Network
     from dcnr.session.recipe import Optimizer
-
-
-def parse_memory(text: str | None) -> int | None:
-    """Parses ``--memory`` into bytes; ``None`` if the option was not given."""
-    size = None if text is None else parse_size(text, "--memory")
-    if size == 0:
-        raise UsageError(f"--memory {text}: a PNode without memory cannot host anything")
-    return size
-
-
-def parse_gpu(device: str | None, memory: str | None) -> dict[str, Any]:
-    """Parses ``--device`` and ``--gpu-memory`` into the arguments ``device`` and ``gpu_memory_bytes``."""
-    from dcnr.roles.gpu import check_device
-
-    memory_bytes = parse_size(memory, "--gpu-memory") if memory else 0
-    if memory and not memory_bytes:
-        raise UsageError(f"--gpu-memory {memory}: to use no GPU, give --device cpu")
-    return {"device": check_device(device or "auto"), "gpu_memory_bytes": memory_bytes}
-
-
-def parse_cache_limit(text: str | None) -> int:
-    """Parses ``--cache-limit`` into bytes. 0 keeps no weights that are not in use."""
-    return LIMITS.weight_cache_bytes if text is None else parse_size(text, "--cache-limit")
 
 
 def typed_invite(text: str) -> Invite:

@@ -8,12 +8,12 @@ import socket
 import threading
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from dcnr.cli.connection import every_network, state_folder, up_note
-from dcnr.cli.flags import headings
+from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import (
     KEYS,
     AllowOriginOption,
@@ -27,21 +27,9 @@ from dcnr.cli.gateway import (
     parse_origins,
 )
 from dcnr.cli.metrics import metrics_of_children
-from dcnr.cli.options import (
-    ORCHESTRATOR,
-    CacheLimitOption,
-    DeviceOption,
-    GpuMemoryOption,
-    MirrorOption,
-    PortableOption,
-    StoreOption,
-    TablesFromOption,
-    UpnpOption,
-)
-from dcnr.cli.parsing import parse_cache_limit, parse_gpu, parse_memory
+from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import command, say, warn
-from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 
@@ -50,6 +38,8 @@ if TYPE_CHECKING:
 
 WATCH_S = 0.2
 """How often `dcnr up` checks whether a process has ended. A check takes microseconds, and a restart waits for it."""
+_OF_NETWORK = ("memory", "threads", "device", "gpu_memory", "portable", "name")
+"""The PNode options that :class:`LocalNetwork` takes itself. Each PNode gets all others as they were typed."""
 
 
 def is_free(port: int) -> bool:
@@ -91,27 +81,19 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
         "Monitoring": "metrics",
     }
 )
+@pnode_flags(
+    "up",
+    threads={"help": "Threads of each PNode."},
+    memory={
+        "help": "Memory for the model on each PNode, such as 2GiB. Default: all PNodes together offer what is available."
+    },
+    name={
+        "help": "Name of this machine. Its PNodes are called NAME-0, NAME-1 and so on. Default: as for `dcnr pnode`."
+    },
+)
 def up(
     context: typer.Context,
     pnodes: Annotated[int, typer.Option(min=1, help="Number of PNodes.")] = 2,
-    threads: Annotated[int, typer.Option(min=1, max=LIMITS.threads, help="Threads of each PNode.")] = 1,
-    memory: Annotated[
-        str | None,
-        typer.Option(
-            metavar="SIZE",
-            help="Memory for the model on each PNode, such as 2GiB. Default: all PNodes together offer what is available.",
-        ),
-    ] = None,
-    cache_limit: CacheLimitOption = None,
-    name: Annotated[
-        str,
-        typer.Option(
-            help="Name of this machine. Its PNodes are called NAME-0, NAME-1 and so on. Default: as for `dcnr pnode`."
-        ),
-    ] = "",
-    portable: PortableOption = False,
-    device: DeviceOption = None,
-    gpu_memory: GpuMemoryOption = None,
     home: Annotated[
         Path | None, typer.Option(help="Folder for the data of all processes. Default: ~/.local/state/dcnr/up.")
     ] = None,
@@ -166,6 +148,7 @@ def up(
         ),
     ] = None,
     detach: Annotated[bool, typer.Option("--detach", help="Run in the background, until `dcnr down`.")] = False,
+    **flags: Any,
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
@@ -182,7 +165,14 @@ def up(
             f"`dcnr up` already runs on this machine (process {running.pid}), {place}: use that, or start another one with "
             "--home FOLDER --listen 127.0.0.1:PORT"
         )
-    memory_bytes = parse_memory(memory)
+    options = pnode_keywords({name: flags.pop(name) for name in _OF_NETWORK})
+    pnode_keywords(flags)  # Reports mistakes before a process starts.
+    typed = [
+        spelled(name) if value is True else f"{spelled(name)}={value}"
+        for name, value in flags.items()
+        if value is not None and value is not False
+    ]
+    threads, name = options["threads"], options["name"]
     if name:
         check_machine_name(f"{name}-{pnodes}")
     listen = parse_listen(listen)
@@ -214,18 +204,13 @@ def up(
     local = LocalNetwork(
         folder,
         pnodes,
-        threads,
-        portable=portable,
-        **parse_gpu(device, gpu_memory),
+        **options,
         orchestrators=orchestrators,
         store=store,
         mirror=mirror,
         charter=charter,
         listen=listen,
-        memory_bytes=memory_bytes,
-        cache_limit_bytes=None if cache_limit is None else parse_cache_limit(cache_limit),
-        low_priority=True,
-        name=name,
+        pnode_arguments=["--low-priority", *typed],
         pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
         cuttable=cuttable,
         upnp=upnp,

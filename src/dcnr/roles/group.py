@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 SECRET = "group.secret"
 """File in a group leader's home with the secret that machines need to join its group. If it is missing, a start makes a new one."""
+MEMBER_OPTIONS = ("memory_bytes", "threads", "portable", "low_priority")
+"""The options of a PNode that also apply to a group machine."""
 
 
 async def lead(

@@ -157,7 +157,7 @@ class LocalNetwork:
     - ``pnode_listen``: address and port range of the PNodes, as for `dcnr pnode --listen`; ``None`` = the default there.
     - ``cuttable``: connections of PNodes pass through a :class:`~dcnr.runtime.switch.Switch` in this process, which is slower.
     - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
-    - ``low_priority``: PNodes yield the CPU to other programs. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
+    - ``pnode_arguments``: further ones of each `dcnr pnode`. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
     - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
     - ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as for `dcnr pnode`. The others use none.
     - ``gateway``: options of a `dcnr gateway` for this network; empty = there is none.
@@ -180,12 +180,11 @@ class LocalNetwork:
         charter: Path | None = None,
         listen: str = "127.0.0.1:0",
         memory_bytes: int | None = None,
-        cache_limit_bytes: int | None = None,
         pnode_listen: str | None = "127.0.0.1:0",
         cuttable: bool = False,
         upnp: bool = False,
         data_from: str = "",
-        low_priority: bool = False,
+        pnode_arguments: Sequence[str] = (),
         name: str = "",
         on_start: Callable[[Child], None] = lambda child: None,
         community: bool = False,
@@ -212,14 +211,13 @@ class LocalNetwork:
         self._invite = self._untrusted_invite = ""
         """Invites with which the PNodes join a community: the first for trusted PNodes, the second for untrusted ones."""
         self._memory_bytes = memory_bytes
-        self._cache_limit = [] if cache_limit_bytes is None else ["--cache-limit", str(cache_limit_bytes)]
         self._pnode_listen = pnode_listen
         self._cuttable = cuttable
         self._mirror = [] if mirror is None else ["--mirror", mirror]
         self._charter = [] if charter is None else ["--charter", str(charter.absolute())]
         self._upnp = ["--upnp"] if upnp else []
         self._data_from = ["--data-from", data_from] if data_from else []
-        self._low_priority = ["--low-priority"] if low_priority else []
+        self._pnode_arguments = list(pnode_arguments)
         self._name = name
         self._on_start = on_start
         self._gateway = gateway
@@ -429,7 +427,7 @@ class LocalNetwork:
         arguments += self._metrics.get(len(self._listen) + number, ())
         if kind := self._untrusted.get(number):
             arguments += ["--misbehave", kind]
-        arguments += self._low_priority + self._cache_limit + (["--device", "cpu"] if number else self._gpu)
+        arguments += self._pnode_arguments + (["--device", "cpu"] if number else self._gpu)
         machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
         if pnode_name := machine and f"{machine}-{self._first_number + number}":
             arguments.append(f"--name={pnode_name}")
