@@ -19,7 +19,7 @@ from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.charter import LISTS, charter_values, print_changes, print_charter, say_next
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, print_json, say, warn
+from dcnr.cli.show.output import print_json, say, warn
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 from dcnr.system.addresses import parse_names
@@ -68,7 +68,6 @@ VoteOption = Annotated[
 
 
 @app.command("new")
-@command
 @headings(
     {
         "Community": "name open expires test approvals vote",
@@ -152,7 +151,6 @@ def new(
 
 
 @app.command("propose")
-@command
 @headings(
     {
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
@@ -269,7 +267,6 @@ def propose(
 
 
 @app.command("sign")
-@command
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
     """Sign the newest version in a charter file, and show its changes."""
     from dcnr.runtime.durable import replace_durably
@@ -294,7 +291,6 @@ def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebo
 
 
 @app.command("verify")
-@command
 def verify(files: FilesArgument) -> None:
     """Check every signature in a charter file. Of several copies with different signatures, check them together."""
     draft = _read(files)
@@ -310,7 +306,6 @@ def verify(files: FilesArgument) -> None:
 
 
 @app.command("show")
-@command
 def show(
     file: Annotated[
         Path | None, typer.Argument(help="A charter file. Default: the charter of the running network.")
@@ -347,7 +342,6 @@ def show(
 
 
 @app.command("publish")
-@command
 def publish(files: FilesArgument, network: NetworkOption = None) -> None:
     """Make the network adopt the newest version in a charter file. Signatures in several copies are combined."""
     draft = _read(files)

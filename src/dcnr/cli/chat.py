@@ -14,7 +14,7 @@ from dcnr.cli.flags import headings
 from dcnr.cli.generate import sampling_option
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import NetworkOption, YesOption
-from dcnr.cli.show.output import command, warn
+from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 
@@ -30,7 +30,6 @@ MEMORY_SHARE = 0.75
 """Share of the available memory that is offered by a network started only for a chat."""
 
 
-@command
 @headings({"Sampling (default: the model's own settings)": "temperature top_p top_k min_p repetition_penalty"})
 def chat(
     name: Annotated[

@@ -10,14 +10,13 @@ import typer
 
 from dcnr.cli.layers import FIRST_NAMES, Contexts, FileLayer, Option, also, nearest_name
 from dcnr.cli.options import JsonOption
-from dcnr.cli.show.output import command, print_json, print_table
+from dcnr.cli.show.output import print_json, print_table
 from dcnr.errors import UsageError
 
 app = typer.Typer(help="Show the values of options, and where they come from.", no_args_is_help=True)
 
 
 @app.command("show", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
-@command
 def show(
     context: typer.Context,
     words: Annotated[

@@ -14,7 +14,6 @@ from dcnr.cli.hub import with_hub
 from dcnr.cli.options import ClassesOption, DataFromOption, JsonOption, NetworkOption, SkipOption, YesOption
 from dcnr.cli.parsing import parse_columns
 from dcnr.cli.show.output import (
-    command,
     number,
     print_fields,
     print_json,
@@ -38,7 +37,6 @@ app = typer.Typer(
 
 
 @app.command("add")
-@command
 @headings(
     {
         "Dataset": "name split like data_from",
@@ -222,7 +220,6 @@ def _amount(facts: dict[str, Any], split: str) -> str:
 
 
 @app.command("list")
-@command
 def list_datasets(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the datasets, newest last."""
     with open_client(network) as net:
@@ -248,7 +245,6 @@ def list_datasets(network: NetworkOption = None, json: JsonOption = False) -> No
 
 
 @app.command("show")
-@command
 def show(
     name: Annotated[str, typer.Argument(help="A handle, the beginning of one, or a name.")],
     network: NetworkOption = None,
@@ -296,7 +292,6 @@ app.command("export")(data_export.export)
 
 
 @app.command("delete")
-@command
 def delete(
     name: Annotated[
         str, typer.Argument(help="A handle, the beginning of one, or a name (then the newest of that name).")

@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.export import whole_folder
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import command, print_json, print_table
+from dcnr.cli.show.output import print_json, print_table
 from dcnr.errors import InvalidData, UsageError
 from dcnr.runtime.terminal import escape_controls
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 _SHEET = "examples.csv"
 
 
-@command
 def export(
     name: Annotated[str, typer.Argument(metavar="community", help="What to export: the approved examples.")],
     folder: Annotated[Path, typer.Argument(metavar="[DIR]", help="A new or empty folder.")] = Path(

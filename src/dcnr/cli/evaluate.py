@@ -11,7 +11,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import DataFromOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.parsing import parse_columns
-from dcnr.cli.show.output import command, print_json
+from dcnr.cli.show.output import print_json
 from dcnr.cli.show.progress import progress_bar
 from dcnr.config import LIMITS
 
@@ -19,7 +19,6 @@ SAMPLES_MOST = 100
 """Most answers that are shown of each model. They are generated at once."""
 
 
-@command
 def evaluate(
     models: Annotated[
         list[str],

@@ -10,11 +10,10 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import Verbose, command, print_json, say
+from dcnr.cli.show.output import Verbose, print_json, say
 from dcnr.config import LIMITS
 
 
-@command
 def events(
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new events until Ctrl-C.")] = False,
     after: Annotated[

@@ -10,7 +10,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.nodes import gpu_of, group_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import Verbose, command, moment, print_fields, print_json, size
+from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, size
 from dcnr.errors import UnknownName
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo
 
 
-@command
 def explain(
     subject: Annotated[
         str, typer.Argument(metavar="VNODE|PNODE|STEP", help="A VNode, a PNode's name or id, or a step's number.")

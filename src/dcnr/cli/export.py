@@ -16,7 +16,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import command, print_result, size, warn
+from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
@@ -50,7 +50,6 @@ FORMAT = "dcnr-1"
 """Format version of the tensor names and metadata in an exported safetensors file."""
 
 
-@command
 def export(
     name: NameArgument,
     file: Annotated[Path, typer.Argument(metavar="FILE.safetensors", help="The new file.")],
@@ -112,7 +111,6 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     return sizes.most_common(1)[0][0]
 
 
-@command
 def export_hf(
     name: NameArgument,
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="A new or empty folder.")],
@@ -154,7 +152,6 @@ def export_hf(
     )
 
 
-@command
 def export_gguf(
     name: NameArgument,
     file: Annotated[Path, typer.Argument(metavar="FILE.gguf", help="The new file.")],

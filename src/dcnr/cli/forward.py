@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.parsing import parse_columns, read_model
-from dcnr.cli.show.output import command, print_json, say
+from dcnr.cli.show.output import print_json, say
 from dcnr.cli.show.predictions import predictions
 from dcnr.errors import UsageError
 
@@ -23,7 +23,6 @@ SHOWN_ROWS = 10
 """Number of rows whose predicted labels are printed; ``--json`` prints all."""
 
 
-@command
 def forward(
     target: Annotated[
         str,

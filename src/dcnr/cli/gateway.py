@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.connection import find_network, state_folder
 from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
-from dcnr.cli.show.output import command, say, warn
+from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.system.addresses import parse_listen, parse_names
@@ -212,7 +212,6 @@ class CommunityKeys:
             self.open(url, self._report.read_text())
 
 
-@command
 @headings({"Access": "listen public_url tls_cert tls_key api_key_file allow_host allow_origin"})
 def gateway(
     listen: Annotated[

@@ -9,7 +9,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
-from dcnr.cli.show.output import command, print_json, say_generated, warn
+from dcnr.cli.show.output import print_json, say_generated, warn
 from dcnr.config import LIMITS
 from dcnr.protocol.inference import RANGES
 
@@ -31,7 +31,6 @@ def sampling_option(name: str) -> Any:
     return typer.Option(min=RANGES[name].least, max=RANGES[name].most, help=_SAMPLING_HELP[name])
 
 
-@command
 def generate(
     target: Annotated[
         str,

@@ -13,7 +13,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.release import release_facts, warn_of_old_import
-from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, print_understood, size, warn
+from dcnr.cli.show.output import EXIT_FAILURE, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from dcnr.session.release import ReleaseInfo
 
 
-@command
 def import_hf(
     source: Annotated[
         str,

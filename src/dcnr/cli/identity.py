@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.show.output import command, say, warn
+from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
 
 if TYPE_CHECKING:
@@ -35,7 +35,6 @@ def own_key() -> str:
 
 
 @app.command("show")
-@command
 def show(
     home: Annotated[
         Path | None,
@@ -53,7 +52,6 @@ def show(
 
 
 @app.command("new")
-@command
 def new(
     source: Annotated[
         Path | None,
@@ -88,7 +86,6 @@ def new(
 
 
 @app.command("backup")
-@command
 def backup(
     file: Annotated[Path, typer.Argument(help="The file to write, for example on a USB stick. It must not exist.")],
 ) -> None:

@@ -14,7 +14,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.gateway import is_local
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, print_json, print_table, say, warn
+from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.trust import DAYS, Operator
 from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
@@ -29,7 +29,6 @@ app = typer.Typer(invoke_without_command=True)
 
 
 @app.callback()
-@command
 def invite(
     context: typer.Context,
     uses: Annotated[int, typer.Option(min=1, max=1000, help="Number of machines that can join.")] = 10,
@@ -162,7 +161,6 @@ def _origin(environment: Path) -> str:
 
 
 @app.command("list")
-@command
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the invites and how many machines have joined with each."""
     with open_client(network) as net:
@@ -192,7 +190,6 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
 
 
 @app.command("show")
-@command
 def show(
     invite: Annotated[
         str, typer.Argument(help="The id of the invite, or its beginning, as shown by `dcnr invite list`.")
@@ -230,7 +227,6 @@ def _state(info: InviteInfo, now_unix_s: float) -> str:
 
 
 @app.command("revoke")
-@command
 def revoke(
     invite: Annotated[str, typer.Argument(help="The invite, or its id, which `dcnr invite list` shows.")],
     members: Annotated[bool, typer.Option("--members", help="Also exclude the machines that joined by it.")] = False,

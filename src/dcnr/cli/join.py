@@ -19,7 +19,7 @@ from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import GroupOption, KeepAwakeOption, PNodeHomeOption
 from dcnr.cli.parsing import parse_group, read_invite
-from dcnr.cli.show.output import command, say
+from dcnr.cli.show.output import say
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
 from dcnr.system.addresses import parse_listen
@@ -55,7 +55,6 @@ def _home(given: Path | None) -> Path:
     http_proxy={"help": "Proxy for all connections that are opened here, as http://HOST:PORT."},
     low_priority={"help": "Yield the processor to other programs, and rest while they need all of it. Default: on."},
 )
-@command
 def join(
     invite: Annotated[
         str | None,
@@ -272,7 +271,6 @@ def _joined(folder: Path) -> Invite:
     return Invite(community=known.community, addresses=known.addresses)
 
 
-@command
 def pause(
     undo: Annotated[bool, typer.Option("--undo", help="Resume work.")] = False,
     home: PNodeHomeOption = None,
@@ -309,7 +307,6 @@ def pause(
         say("this machine's PNode hands over its work, which may take 20 s, and rests until `dcnr pause --undo`")
 
 
-@command
 def leave(home: PNodeHomeOption = None) -> None:
     """Leave the community. Ends the PNode and deletes the files of its sessions and models; its identity stays in its home folder."""
     import psutil

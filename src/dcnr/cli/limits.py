@@ -11,7 +11,7 @@ import typer
 
 from dcnr.cli.flags import headings
 from dcnr.cli.options import JsonOption, KeepAwakeOption, PNodeHomeOption
-from dcnr.cli.show.output import command, duration, moment, print_fields, print_json, say, size, warn
+from dcnr.cli.show.output import duration, moment, print_fields, print_json, say, size, warn
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 
@@ -25,7 +25,6 @@ def _value(metavar: str, about: str) -> Any:
 
 
 @headings({"How much": "cpu memory disk up down traffic", "When": "hours mains_only idle_only keep_awake"})
-@command
 def limits(
     cpu: Annotated[str | None, _value("PERCENT", "Share of the processor time of its threads, such as 50%.")] = None,
     memory: Annotated[str | None, _value("SIZE", "Memory for models, such as 4GiB.")] = None,

@@ -53,7 +53,7 @@ from dcnr.cli.help import use_headings
 from dcnr.cli.layers import Command
 from dcnr.cli.service import commands as service
 from dcnr.cli.service import down
-from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, command
+from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, reporting_errors
 from dcnr.devtools import simulate
 from dcnr.devtools.bench import bench
 from dcnr.devtools.faults import chaos, demo
@@ -133,7 +133,6 @@ def _version(context: typer.Context, requested: bool) -> None:
 
 
 @app.callback()
-@command
 def top(
     context: typer.Context,
     config: Annotated[
@@ -162,12 +161,23 @@ def top(
     Verbose.on = layers.of_root(context, "verbose")
 
 
+def _report_errors(group: typer.Typer) -> None:
+    """Applies :func:`reporting_errors` to the callback and the commands of ``group``, and of all groups below it."""
+    for info in (group.registered_callback, *group.registered_commands):
+        if info is not None and info.callback is not None:
+            info.callback = reporting_errors(info.callback)
+    for child in group.registered_groups:
+        assert child.typer_instance is not None
+        _report_errors(child.typer_instance)
+
+
 for _heading, _commands in COMMANDS.items():
     for _name, _command in _commands.items():
         if isinstance(_command, typer.Typer):
             app.add_typer(_command, name=_name, rich_help_panel=_heading)
         else:
             app.command(_name, rich_help_panel=_heading)(_command)
+_report_errors(app)
 app.add_typer(model.app, name=layers.FIRST_NAMES["model"], hidden=True)
 
 

@@ -14,7 +14,7 @@ from dcnr.cli.flags import training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, read_network
 from dcnr.cli.show.figures import as_json, print_figures
-from dcnr.cli.show.output import command, print_fields, print_json, print_result, print_table, say
+from dcnr.cli.show.output import print_fields, print_json, print_result, print_table, say
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UnknownName, UsageError
 
@@ -28,7 +28,6 @@ app = typer.Typer(
 
 
 @app.command("template")
-@command
 def template(
     kind: Annotated[str, typer.Argument(help="gpt, llama or mlp.", autocompletion=lambda: ["gpt", "llama", "mlp"])],
     preset: Annotated[
@@ -72,7 +71,6 @@ def template(
 
 
 @app.command("create")
-@command
 def create(
     file: Annotated[Path, typer.Argument(help="A model file (YAML).")],
     network: NetworkOption = None,
@@ -86,7 +84,6 @@ def create(
 
 
 @app.command("list")
-@command
 def list_networks(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the registered models, then the releases. --verbose adds columns."""
     with open_client(network) as net:
@@ -115,7 +112,6 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
 
 
 @app.command("show")
-@command
 def show(
     name: Annotated[str, typer.Argument(help="A name, an id, or the beginning of an id.")],
     network: NetworkOption = None,
@@ -185,7 +181,6 @@ def _lengths(model: Network) -> dict[str, str]:
 
 @app.command("analyze")
 @training_flags("batch_size", "microbatches")
-@command
 def analyze(
     file: Annotated[Path, typer.Argument(help="A model file (YAML).")],
     window: Annotated[
@@ -220,7 +215,6 @@ def analyze(
 
 
 @app.command("types")
-@command
 def types(
     name: Annotated[
         str | None,

@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import Verbose, command, moment, print_json, print_table, printable, say, size, warn
+from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
 from dcnr.errors import UsageError
 
 if TYPE_CHECKING:
@@ -28,7 +28,6 @@ PeerArgument = Annotated[str, typer.Argument(help="Id of the PNode, or its begin
 
 
 @app.callback()
-@command
 def nodes(
     context: typer.Context,
     credit: Annotated[
@@ -246,7 +245,6 @@ def _credit(net: Client, export: Path | None, *, json: bool) -> None:
 
 
 @app.command("drain")
-@command
 def drain(
     peer: PeerArgument,
     undo: Annotated[bool, typer.Option("--undo", help="Make the PNode available again.")] = False,
@@ -264,7 +262,6 @@ def drain(
 
 
 @app.command("block")
-@command
 def block(
     peer: PeerArgument,
     undo: Annotated[bool, typer.Option("--undo", help="Admit the PNode again.")] = False,

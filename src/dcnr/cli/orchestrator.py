@@ -11,12 +11,10 @@ from dcnr.cli.connection import leave_note, state_folder
 from dcnr.cli.flags import headings
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
 from dcnr.cli.options import ORCHESTRATOR, InsecureOption, MirrorOption, StoreOption, TablesFromOption, UpnpOption
-from dcnr.cli.show.output import command
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.system.addresses import parse_hosts, parse_listen
 
 
-@command
 @headings(
     {
         "Connections and community": "listen upnp charter commands insecure",

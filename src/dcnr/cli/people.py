@@ -10,7 +10,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, number, print_fields, print_json, print_result, print_table, warn
+from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, warn
 
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
 
@@ -25,14 +25,12 @@ _DEFAULT_URL = "http://127.0.0.1:8000"
 
 
 @app.command("add")
-@command
 def add(name: NameArgument, url: UrlOption = "", network: NetworkOption = None, json: JsonOption = False) -> None:
     """Add a person, and print a personal link and an API key. They are shown only once."""
     _print_key(name, url, network, json, renew=False)
 
 
 @app.command("renew")
-@command
 def renew(name: NameArgument, url: UrlOption = "", network: NetworkOption = None, json: JsonOption = False) -> None:
     """Replace a person's lost or leaked key. Submissions and ballots stay with the person."""
     _print_key(name, url, network, json, renew=True)
@@ -58,7 +56,6 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
 
 
 @app.command("list")
-@command
 def list_people(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the people, with the validated work of their machines."""
     with open_client(network) as net:
@@ -79,7 +76,6 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
 
 
 @app.command("remove")
-@command
 def remove(
     name: NameArgument,
     withdraw: Annotated[bool, typer.Option("--withdraw", help="Also delete all of the person's submissions.")] = False,

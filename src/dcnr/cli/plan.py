@@ -23,7 +23,7 @@ from dcnr.cli.options import (
     OptimizerOption,
 )
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns
-from dcnr.cli.show.output import Verbose, command, print_json
+from dcnr.cli.show.output import Verbose, print_json
 from dcnr.cli.show.plan import print_pipeline, print_session
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     "exact",
     "redundancy",
 )
-@command
 def plan(
     model: Annotated[
         str,

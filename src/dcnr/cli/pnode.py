@@ -14,7 +14,7 @@ from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import ORCHESTRATOR, GroupOption, InsecureOption
 from dcnr.cli.parsing import parse_group, typed_invite
-from dcnr.cli.show.output import command, say
+from dcnr.cli.show.output import say
 from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
 from dcnr.system.addresses import parse_listen, parse_names, parse_ports
@@ -30,7 +30,6 @@ from dcnr.system.addresses import parse_listen, parse_names, parse_ports
     }
 )
 @pnode_flags("pnode")
-@command
 def pnode(
     bootstrap: Annotated[
         str,

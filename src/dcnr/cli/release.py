@@ -10,7 +10,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, print_fields, print_json, print_result, print_table, say, size, warn
+from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
 
 if TYPE_CHECKING:
@@ -134,7 +134,6 @@ def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> N
     print_fields({name: value for name, value in facts.items() if value})
 
 
-@command
 def promote(
     source: Annotated[
         str,
@@ -159,7 +158,6 @@ def promote(
         tell_mirrored(net, "work")
 
 
-@command
 def rollback(
     model: Annotated[str, typer.Argument(help="The name of a model.")],
     force: Annotated[
@@ -180,7 +178,6 @@ def rollback(
         say(f"{_is_current(current)} again")
 
 
-@command
 def delete(
     name: Annotated[str, typer.Argument(metavar="RELEASE", help="A name, an id, or the beginning of an id.")],
     network: NetworkOption = None,

@@ -21,7 +21,7 @@ from dcnr.cli.gateway import (
 )
 from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.options import NetworkOption, YesOption
-from dcnr.cli.show.output import command, say, warn
+from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
 from dcnr.system.addresses import parse_listen
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
 
 
-@command
 def serve(
     name: Annotated[
         str,

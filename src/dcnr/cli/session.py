@@ -19,7 +19,6 @@ from dcnr.cli.show.output import (
     EXIT_FAILURE,
     EXIT_INTERRUPTED,
     Verbose,
-    command,
     moment,
     print_fields,
     print_json,
@@ -43,7 +42,6 @@ DETAILS = ("committed step", "epoch", "owner", "owner addresses", "log entries")
 
 
 @app.command("list")
-@command
 def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List all sessions, newest last. An unnamed one shows its model's name. --verbose adds columns."""
     from dcnr.membership.names import Names
@@ -85,7 +83,6 @@ def _shown_loss(loss: float | None) -> str:
 
 
 @app.command("show")
-@command
 def show(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show the state, recipe and placement of a session."""
     from dcnr.client.description import describe
@@ -166,7 +163,6 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
 
 
 @app.command("follow")
-@command
 def follow(
     session: SessionArgument, log_dir: LogDirOption = None, network: NetworkOption = None, json: JsonOption = False
 ) -> None:
@@ -191,21 +187,18 @@ app.command("export")(session_export.export)
 
 
 @app.command("stop")
-@command
 def stop(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """End a session at once. `resume` continues from its newest checkpoint."""
     _control(session, lambda run: run.stop(), network, json)
 
 
 @app.command("suspend")
-@command
 def suspend(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Checkpoint after the next step, then end the session. `resume` continues from there."""
     _control(session, lambda run: run.suspend(), network, json)
 
 
 @app.command("gc")
-@command
 def gc(
     session: SessionArgument,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be deleted.")] = False,
@@ -226,7 +219,6 @@ def gc(
 
 
 @app.command("resume")
-@command
 def resume(
     session: SessionArgument,
     steps: Annotated[
@@ -245,7 +237,6 @@ def resume(
 
 
 @app.command("delete")
-@command
 def delete(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Delete a session that has ended, with all its checkpoints. Sessions that started from it are not affected."""
 
@@ -267,7 +258,6 @@ def _control(session: str, action: Callable[[Run], str], network: str | None, js
 
 
 @app.command("validate")
-@command
 def validate(
     session: SessionArgument,
     top_k: Annotated[
@@ -309,7 +299,6 @@ def begun_before(base_step: int, first: int) -> str:
 
 
 @app.command("verify")
-@command
 def verify(
     session: SessionArgument,
     first: Annotated[
@@ -384,7 +373,6 @@ class ComparedSession:
 
 
 @app.command("compare")
-@command
 def compare(
     sessions: Annotated[list[str], typer.Argument(metavar="ID ID...", help="Two or more sessions, by id or name.")],
     network: NetworkOption = None,

@@ -18,7 +18,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import NetworkOption, SessionArgument
-from dcnr.cli.show.output import command, warn
+from dcnr.cli.show.output import warn
 from dcnr.errors import SessionFailed, Unavailable
 
 if TYPE_CHECKING:
@@ -30,7 +30,6 @@ Curves = Mapping[int, Mapping[str, float]]
 """For each step, its values by column."""
 
 
-@command
 def export(
     session: SessionArgument,
     output: Annotated[

@@ -8,11 +8,10 @@ from dataclasses import asdict
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import lag
-from dcnr.cli.show.output import Verbose, command, duration, print_fields, print_json, size
+from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, size
 from dcnr.errors import Unavailable
 
 
-@command
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show the orchestrator's state, and why sessions wait.
 

@@ -11,7 +11,7 @@ import typer
 
 from dcnr.cli.connection import open_client, state_folder
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, print_json, printable, say, warn
+from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ _QUIET_S = 10.0
 
 
 @app.command("check")
-@command
 def check(
     store: Annotated[
         str | None,
@@ -152,7 +151,6 @@ async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]
 
 
 @app.command("compare")
-@command
 def compare(
     first: Annotated[str, typer.Argument(metavar="STORE", help="A folder or s3://bucket/prefix.")],
     second: Annotated[str, typer.Argument(metavar="STORE", help="Its mirror, which may have been continued.")],

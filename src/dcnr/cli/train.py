@@ -26,7 +26,7 @@ from dcnr.cli.options import (
 )
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, read_model
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, print_json, say, warn
+from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
@@ -87,7 +87,6 @@ def refuse_idle(options: TrainOptions) -> None:
     }
 )
 @training_flags(*TRAINING)
-@command
 def train(
     model: Annotated[
         str,

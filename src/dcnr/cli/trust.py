@@ -14,7 +14,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, print_table, say, warn
+from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, print_table, say, warn
 from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
 
 if TYPE_CHECKING:
@@ -81,7 +81,6 @@ def is_operator(net: Client) -> bool:
 
 
 @app.command("issue")
-@command
 def issue(
     subject: SubjectArgument,
     days: Annotated[
@@ -104,7 +103,6 @@ def issue(
 
 
 @app.command("revoke")
-@command
 def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
     """Revoke your certificate for a PNode or an invite. The machines stay members of the community."""
     with open_client(network) as net:
@@ -122,7 +120,6 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
 
 
 @app.command("list")
-@command
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the operators' certificates and when they expire."""
     with open_client(network) as net:
@@ -219,7 +216,6 @@ def _refuse(subject: str, operators: list[str]) -> None:
 
 
 @app.command("check")
-@command
 def check(
     evidence: Annotated[
         str,

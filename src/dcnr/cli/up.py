@@ -29,7 +29,7 @@ from dcnr.cli.gateway import (
 from dcnr.cli.metrics import metrics_of_children
 from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.service.down import detach_network
-from dcnr.cli.show.output import command, say, warn
+from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 
@@ -71,7 +71,6 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
     return ports
 
 
-@command
 @headings(
     {
         "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",

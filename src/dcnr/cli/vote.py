@@ -10,7 +10,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, print_fields, print_json, warn
+from dcnr.cli.show.output import moment, print_fields, print_json, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.people.votes import QUOTA
 
@@ -18,7 +18,6 @@ app = typer.Typer(help="Hold a blind vote on whether a candidate replaces the mo
 
 
 @app.command("open")
-@command
 def open_vote(
     candidate: Annotated[
         str,
@@ -40,7 +39,6 @@ def open_vote(
 
 
 @app.command("show")
-@command
 def show(
     vote: Annotated[
         int,
@@ -55,7 +53,6 @@ def show(
 
 
 @app.command("close")
-@command
 def close(network: NetworkOption = None, json: JsonOption = False) -> None:
     """End the open vote. Its candidate has then not won, and gets no second vote."""
     with open_client(network) as net:

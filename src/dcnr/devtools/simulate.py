@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from dcnr.cli.options import JsonOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, print_json, say
+from dcnr.cli.show.output import EXIT_FAILURE, print_json, say
 from dcnr.errors import UsageError
 
 
@@ -24,7 +24,6 @@ def seed_range(text: str) -> range:
     return seeds
 
 
-@command
 def simulate(
     seeds: Annotated[str, typer.Option(help="A range A..B, both included, or one seed.")] = "0..19",
     jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = 1,

@@ -15,7 +15,7 @@ import typer
 
 from dcnr.cli.connection import open_client, running_networks, state_folder
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, printable, say, size
+from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, printable, say, size
 from dcnr.cli.up import is_free
 from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
@@ -312,7 +312,6 @@ def _device(device: str, json: bool) -> None:
         raise typer.Exit(EXIT_FAILURE)
 
 
-@command
 def doctor(
     store: Annotated[
         str | None, typer.Option(metavar="URL", help="Also check this store: a folder or s3://bucket/prefix.")

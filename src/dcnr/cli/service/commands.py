@@ -11,7 +11,7 @@ import typer
 
 from dcnr.cli import layers
 from dcnr.cli.options import JsonOption
-from dcnr.cli.show.output import command, print_json, print_table, say, warn
+from dcnr.cli.show.output import print_json, print_table, say, warn
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ app = typer.Typer(help="Run a PNode, orchestrator or gateway in the background."
 
 
 @app.command("install", context_settings={"ignore_unknown_options": True})
-@command
 def install(
     context: typer.Context,
     words: Annotated[
@@ -75,7 +74,6 @@ def _prepare_secrets(values: dict[str, Any]) -> None:
 
 
 @app.command("status")
-@command
 def status(json: JsonOption = False) -> None:
     """List the services, and whether they run."""
     from dcnr.cli.service.definition import installed
@@ -94,7 +92,6 @@ def status(json: JsonOption = False) -> None:
 
 
 @app.command("logs")
-@command
 def logs(
     name: NameArgument = "",
     lines: Annotated[int, typer.Option("--lines", "-n", min=0, help="Number of lines.")] = 50,
@@ -109,7 +106,6 @@ def logs(
 
 
 @app.command("restart")
-@command
 def restart(name: NameArgument = "") -> None:
     """Start a service again, with this version of DCNR."""
     from dcnr.cli.service import lifecycle
@@ -121,7 +117,6 @@ def restart(name: NameArgument = "") -> None:
 
 
 @app.command("uninstall")
-@command
 def uninstall(name: NameArgument = "") -> None:
     """End a service and remove it. Its identity and data stay."""
     from dcnr.cli.service.lifecycle import remove
@@ -132,7 +127,6 @@ def uninstall(name: NameArgument = "") -> None:
 
 
 @app.command("run", hidden=True)
-@command
 def run(context: typer.Context, file: Path) -> None:
     """Run the command that a service's file defines in this process, so that its arguments appear in no process list."""
     from dcnr.cli.service.definition import load
@@ -148,7 +142,6 @@ def run(context: typer.Context, file: Path) -> None:
 
 
 @app.command("watch", hidden=True)
-@command
 def watch(file: Path) -> None:
     """Run the watchdog of the service that a file defines."""
     from dcnr.cli.service import detached

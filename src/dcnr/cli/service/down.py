@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from dcnr.cli.connection import every_network, running_networks
-from dcnr.cli.show.output import command, say
+from dcnr.cli.show.output import say
 from dcnr.errors import Unavailable, UsageError
 
 
@@ -30,7 +30,6 @@ def detach_network(context: typer.Context) -> None:
     say(f"`dcnr service logs {service.name}` shows its output, and `dcnr down` stops it")
 
 
-@command
 def down(
     home: Annotated[
         Path | None, typer.Option(help="Home folder of the network. Not needed if there is only one.")

@@ -163,8 +163,8 @@ def _with_option(error: DCNRError) -> str:
     return f"--{argument.replace('_', '-')}{problem}" if argument else str(error)
 
 
-def command(function: Callable[P, None]) -> Callable[P, None]:
-    """Decorates a command so that errors become one line and an exit code: 2 for wrong usage, 1 for failure, 130 for Ctrl-C."""
+def reporting_errors(function: Callable[P, None]) -> Callable[P, None]:
+    """Wraps a command so that errors become one line and an exit code: 2 for wrong usage, 1 for failure, 130 for Ctrl-C."""
 
     @wraps(function)
     def guarded(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from dcnr.cli.show.output import command, print_json
+from dcnr.cli.show.output import print_json
 from dcnr.errors import UsageError
 
 BENCHMARKS = {
@@ -47,7 +47,6 @@ WITH_LORA = {
 """The modules that ``--lora`` runs instead."""
 
 
-@command
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.options import JsonOption
-from dcnr.cli.show.output import EXIT_FAILURE, command, print_json, print_table, say
+from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, say
 from dcnr.devtools.faults.chaos_plan import faults, parse_duration, parse_kinds, windows
 from dcnr.errors import DCNRError, Unavailable, UsageError
 
@@ -23,7 +23,6 @@ WINDOWS = 2
 """Number of step ranges between two checkpoints that ``dcnr chaos`` recomputes and compares, in addition to the last one."""
 
 
-@command
 def chaos(
     session: Annotated[
         str, typer.Option(metavar="ID", help="The session to watch: its id, or the beginning of its id.")

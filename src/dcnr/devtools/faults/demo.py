@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.gateway import has_packages
-from dcnr.cli.show.output import EXIT_FAILURE, command, print_table, say, say_generated
+from dcnr.cli.show.output import EXIT_FAILURE, print_table, say, say_generated
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -26,7 +26,6 @@ STEPS = 400
 LIAR_STEPS = 100
 
 
-@command
 def demo(
     steps: Annotated[
         int | None,
