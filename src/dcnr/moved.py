@@ -23,8 +23,8 @@ MOVED = {
 }
 """Former name of a module or package, to its current name. Submodules follow their package."""
 LAYOUT = 1
-"""Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py``, when they move or change their
-interfaces: a worker that an older server has forked then starts a new interpreter."""
+"""Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py`` and ``roles/serving.py``, when they
+move or change their interfaces: a worker that an older server has forked then starts a new interpreter."""
 _DISSOLVED = "dcnr.adapters"
 """A former package without a successor. It is imported as an empty one, because former names lie below it."""
 

@@ -138,9 +138,8 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
     assert "__main__" in spec.loader.get_code(module).co_consts
 
 
-@pytest.mark.parametrize(
-    ("release", "role"), [("20ec03c", "contributing"), ("20ec03c", "serving"), ("ad64d92", "contributing")]
-)
+@pytest.mark.parametrize("role", ["contributing", "serving"])
+@pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
 def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role, tmp_path) -> None:
     """The server has the released modules in memory, and finds the child's new file."""
     unpack(SOURCES[release], tmp_path)
