@@ -1,7 +1,8 @@
 """Test kernels that stand in for the versions of torch, numpy and the C library in the portable numeric class.
 
-They cover what the built-in node types, optimizers and quantization call, forward and backward. Sizes are odd, and inputs strided, because
-torch computes such elements with scalar code that calls the C library. Changing a test changes the class: raise the kernels' revision.
+They cover what the optimizers, quantization and the node types without a ``probe`` call, forward and backward. Sizes are odd, and inputs
+strided, because torch computes such elements with scalar code that calls the C library. They are frozen: one more would change the class of
+every model. A new node type declares its own (:mod:`dcnr.compute.node_probes`).
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def _optimized(make: Callable[..., Any], dtype: torch.dtype) -> Tensor:
     optimizer = make([parameter], lr=1e-2, weight_decay=0.1)
     if isinstance(optimizer, optimizers.WideMuon):
         optimizer.state[parameter]["momentum_buffer"] = torch.zeros_like(parameter)
-    for turn in range(2):
-        parameter.grad = _fixed(f"gradient {turn}", _MATRIX, dtype)
+    for step in range(2):
+        parameter.grad = _fixed(f"gradient {step}", _MATRIX, dtype)
         optimizers.step(optimizer)
     return parameter

@@ -184,8 +184,8 @@ def _block(dtype: torch.dtype) -> Iterator[tuple[str, Tensor]]:
 def _adamw_step(dtype: torch.dtype) -> Tensor:
     parameter = _fixed("parameter", (_DIM, _DIM), dtype)
     optimizer = torch.optim.AdamW([parameter], lr=1e-3, fused=True)
-    for turn in range(2):
-        parameter.grad = _fixed(f"gradient{turn}", (_DIM, _DIM), dtype)
+    for step in range(2):
+        parameter.grad = _fixed(f"gradient{step}", (_DIM, _DIM), dtype)
         optimizers.step(optimizer)
     return parameter
 

@@ -19,6 +19,7 @@ from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.library import LIBRARY, TorchLibrary
 from dcnr.compute.lora import adapted_linears
+from dcnr.compute.node_probes import require_probe
 from dcnr.compute.padding import of_length, trained_positions, trimmed
 from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
@@ -135,6 +136,7 @@ class SegmentProgram:
         for vnode in segment.vnodes:
             info = network.vnodes[vnode]
             kind, dtype = CATALOGUE[info.node.type], DTYPES[compute_dtype(info.settings)]
+            require_probe(kind)
             sources = []
             for slot, edge in enumerate(info.in_edges):
                 if edge is None:

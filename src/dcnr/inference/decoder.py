@@ -139,10 +139,10 @@ class Decoder:
     def step(
         self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[NDArray] = ()
     ) -> tuple[NDArray, ...]:
-        """Computes rows and caches their keys and values. Reropes the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
+        """Computes rows and caches their keys and values. Returns the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
 
         :meth:`KVCache.place` says which rows are allowed. A pipeline stage takes ``entering`` [rows, ..], and unless it is the last one, it
-        reropes :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
+        returns :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
         """
         wanted = range(len(rows)) if logits_rows is None or self.leaving else logits_rows
         shapes = [(len(rows), *buffer.shape[1:]) for buffer in self._inputs]

@@ -55,7 +55,13 @@ _RELEASED_REVISIONS: Final = frozenset(_type_capability(name, RELEASED[name]["re
 def _capabilities(kind: NodeType) -> set[str]:
     """Returns the strings by which a PNode announces a node type and its config keys. A package's version stands for its types' keys."""
     own_keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
-    return {_type_capability(kind.name, kind.revision, kind.package), *_key_capabilities(kind.name, own_keys)}
+    return {*_arithmetic(kind), *_key_capabilities(kind.name, own_keys)}
+
+
+def _arithmetic(kind: NodeType) -> set[str]:
+    """Returns the capabilities that identify a node type's bits: its revision, and the digest of its portable probe if it has one."""
+    probe = () if kind.probe is None else (f"{kind.name} probe {kind.probe.digest}",)
+    return {_type_capability(kind.name, kind.revision, kind.package), *probe}
 
 
 def offered() -> tuple[str, ...]:
@@ -73,7 +79,7 @@ def needed(networks: Iterable[Network]) -> frozenset[str]:
         needs.add(_key_capability("*", "param_precision", definition.param_precision or definition.precision))
         for node in definition.nodes:
             kind = CATALOGUE[node.type]
-            needs.add(_type_capability(kind.name, kind.revision, kind.package))
+            needs |= _arithmetic(kind)
             common = {key.name: key for key in COMMON_KEYS}
             own = {} if kind.package else {key.name: key for key in kind.keys}
             for name, value in node.config.items():

@@ -230,6 +230,15 @@ class Example:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Probe:
+    """The known-answer test of a node type in the portable numeric class (:mod:`dcnr.compute.node_probes`)."""
+
+    example: Example
+    """A sample node with odd sizes, large enough for the library's vectorized and scalar code."""
+    digest: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NodeType:
     """A node type, such as ``linear``: its config keys, shape rule, parameters, forward function and cost estimates.
 
@@ -251,6 +260,7 @@ class NodeType:
     - ``kernel_families``: the families of native kernels that serve a node, first the one with its layer; none = it runs in torch.
     - ``matrices``: the matrices that are served in the weight format, each as the parameters whose rows it has. All others are float32.
     - ``state``: what the native kernels keep between decoding steps. ``lora_targets``: the matrices that LoRA can adapt.
+    - ``probe``: needed by every type that the frozen probes of the portable class do not cover.
     """
 
     name: str
@@ -284,6 +294,7 @@ class NodeType:
     matrices: tuple[tuple[str, ...], ...] = ()
     state: Callable[[Settings], tuple[StateSpec, ...]] = lambda _settings: ()
     lora_targets: Callable[[LoRASite], tuple[AdapterPart, ...]] = lambda _site: ()
+    probe: Probe | None = None
 
     @property
     def is_cost(self) -> bool:

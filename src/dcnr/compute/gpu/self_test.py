@@ -8,18 +8,15 @@ import torch
 from torch import Tensor
 
 from dcnr.compute.gpu.devices import Device
-from dcnr.compute.library import LIBRARY
+from dcnr.compute.node_probes import run_example
 from dcnr.compute.segment_program import KERNEL_ERRORS
 from dcnr.errors import ComputeError
-from dcnr.ids import VNodeId
-from dcnr.model.node_type import Call, Example, NodeType, TensorSpec, compute_dtype
-from dcnr.model.types import CATALOGUE, cost_target, normalise_config
+from dcnr.model.types import CATALOGUE
 
 TOLERANCE = 1e-4
 """Largest error of a tensor, relative to its norm. Another order of summation gives 1e-6, TF32 about 1e-3."""
 _NOISE = 1e-5
 """Error that is tolerated besides, for gradients that are zero except for rounding, such as that of the keys' bias in attention."""
-_ROWS = 2
 _MATMUL_SIZE, _MATMUL_ROUNDS = 1024, 4
 _CPU = torch.device("cpu")
 
@@ -31,10 +28,10 @@ def self_test(device: Device) -> dict[str, float]:
     ours = list(_results(_CPU))
     for _ in range(2):
         for (kind, name, expected), (_, _, found) in zip(ours, _results(device.torch_device), strict=True):
-            apart, norm = float((found - expected).norm()), float(expected.norm())
-            if not (error := apart / (TOLERANCE * norm + _NOISE)) <= 1:
+            distance, norm = float((found - expected).norm()), float(expected.norm())
+            if not (error := distance / (TOLERANCE * norm + _NOISE)) <= 1:
                 raise ComputeError(
-                    f"in the self-test, {name} of {kind} differs from the CPU's by {apart / max(norm, _NOISE):.1e}"
+                    f"in the self-test, {name} of {kind} differs from the CPU's by {distance / max(norm, _NOISE):.1e}"
                 )
             errors[kind] = max(errors.get(kind, 0.0), error)
     return errors
@@ -55,44 +52,18 @@ def gflops(device: Device) -> float:
 def _results(device: torch.device) -> Iterator[tuple[str, str, Tensor]]:
     """Yields (node type, name, tensor on the CPU) for all tests, whose inputs are the same on every device."""
     random = torch.Generator().manual_seed(0)
-    left, right = (torch.randn(256, 256, generator=random).to(device) for _ in range(2))
-    yield "a large matrix multiplication", "the result", (left @ right).cpu()
-    for kind in CATALOGUE.values():
-        for example in kind.examples:
-            try:
-                results = _example(kind, example, device, random)
-            except KERNEL_ERRORS as error:
-                raise ComputeError(f"in the self-test, node type {kind.name} has failed: {error}") from error
-            yield from ((f"node type {kind.name}", name, tensor.detach().cpu()) for name, tensor in results.items())
-
-
-def _example(kind: NodeType, example: Example, device: torch.device, random: torch.Generator) -> dict[str, Tensor]:
-    """Returns the outputs and gradients of a sample node by name; nothing unless it computes in float32."""
-    settings = normalise_config(kind, example.config, "float32").settings
-    if compute_dtype(settings) != "float32":
-        return {}
 
     def drawn(shape: tuple[int, ...], classes: int = 0) -> Tensor:
         if classes:
             return torch.randint(classes, shape, generator=random).to(device)
         return torch.randn(shape, generator=random).to(device)
 
-    inputs = [drawn((_ROWS, *shape), example.indexes) for shape in example.inputs]
-    inputs = [each.softmax(-1) for each in inputs] if example.positive else inputs
-    weights = {spec.name: drawn(spec.shape) / 2 for spec in kind.parameters(settings)}
-    leaves = {f"the gradient of input {slot}": each for slot, each in enumerate(inputs) if not example.indexes}
-    leaves |= {f"the gradient of {name}": each for name, each in weights.items()}
-    for leaf in leaves.values():
-        leaf.requires_grad_()
-    target = None
-    if kind.is_cost:
-        spec = cost_target(kind.name, settings, TensorSpec(shape=example.inputs[0], dtype="float32"))
-        # The first two classes exist in every loss.
-        target = drawn((_ROWS, *spec.shape), 2 if spec.dtype == "int64" else 0)
-    call = Call(
-        vnode=VNodeId("test"), settings=settings, seed=1, step=1, first_row=0, training=True, target=target, valid=5
-    )
-    outputs = kind.kernel(LIBRARY, tuple(inputs), weights, call)
-    seeds = [drawn(tuple(output.shape)) for output in outputs]
-    gradients = torch.autograd.grad(outputs, list(leaves.values()), seeds, materialize_grads=True)
-    return {f"output {slot}": each for slot, each in enumerate(outputs)} | dict(zip(leaves, gradients, strict=True))
+    left, right = (drawn((256, 256)) for _ in range(2))
+    yield "a large matrix multiplication", "the result", (left @ right).cpu()
+    for kind in CATALOGUE.values():
+        for example in kind.examples:
+            try:
+                results = run_example(kind, example, "float32", drawn)
+            except KERNEL_ERRORS as error:
+                raise ComputeError(f"in the self-test, node type {kind.name} has failed: {error}") from error
+            yield from ((f"node type {kind.name}", name, tensor.detach().cpu()) for name, tensor in results.items())
