@@ -24,6 +24,8 @@ STARTED_BY_NAME = {
     "dcnr.cli.main": "the console script",
     "dcnr.app": "for programs that start processes",
 }
+NAMED_IN_TABLES = ("dcnr.inference.layers", "dcnr.kernels.formats")
+"""Packages whose modules are imported by their last name, which a node type or a weight format gives."""
 EVERYTHING = (*package_files(), *suite_files())
 
 
@@ -118,6 +120,8 @@ def test_no_file_is_dead() -> None:
         me = module_name(path)
         wanted |= {name for _, name in code(path).imports if name != me}
         wanted |= code(path).texts
+        if me.rpartition(".")[0] in NAMED_IN_TABLES:
+            wanted.add(me)
     # A package is there for its modules.
     wanted |= {name.rpartition(".")[0] for name in set(wanted)}
     report(
