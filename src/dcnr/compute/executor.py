@@ -97,7 +97,7 @@ class TorchExecutor:
             step=task.step,
             first_row=task.first_row,
             training=task.training,
-            apart=task.recipe.weight_gradients == "step",
+            deferred=task.recipe.weight_gradients == "step",
             results=task.results,
             top_k=task.top_k,
         )

@@ -17,7 +17,16 @@ from torch.nn import functional
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.philox import dropout_mask, fixed_pattern
-from dcnr.model.node_type import HEAD_CHUNK, LLAMA3_TURNS, YARN_TURNS, Call, Library, Settings, Weights, compute_dtype
+from dcnr.model.node_type import (
+    HEAD_CHUNK,
+    LLAMA3_ROTATIONS,
+    YARN_ROTATIONS,
+    Call,
+    Library,
+    Settings,
+    Weights,
+    compute_dtype,
+)
 from dcnr.model.types import CATALOGUE
 
 Linear = Callable[[Tensor, Tensor, Tensor | None], Tensor]
@@ -129,26 +138,27 @@ def angles(
 ) -> tuple[Tensor, Tensor]:
     """Returns RoPE's cos and sin tables [T, 1, size / 2], computed in float64 and rounded once."""
     powers = torch.arange(0, size, 2, dtype=torch.float64) / size
-    places = torch.arange(length, dtype=torch.float64)
-    speeds = theta**-powers
+    positions = torch.arange(length, dtype=torch.float64)
+    frequencies = theta**-powers
     if rope_type == "linear":
-        places = places / scaling
+        positions = positions / scaling
     else:
-        fast = _fast(speeds, size, theta, rope_type, original_len)
-        speeds = speeds * (fast + (1.0 - fast) / scaling)
-    turns = torch.outer(places, speeds).unsqueeze(1)
-    return turns.cos().to(dtype), turns.sin().to(dtype)
+        fast = _fast(frequencies, size, theta, rope_type, original_len)
+        frequencies = frequencies * (fast + (1.0 - fast) / scaling)
+    phases = torch.outer(positions, frequencies).unsqueeze(1)
+    return phases.cos().to(dtype), phases.sin().to(dtype)
 
 
-def _fast(speeds: Tensor, size: int, theta: float, rope_type: str, original_len: int) -> Tensor:
+def _fast(frequencies: Tensor, size: int, theta: float, rope_type: str, original_len: int) -> Tensor:
     """Returns the ramp of Llama 3 or YaRN scaling: 1 for high frequencies, 0 for low ones, and interpolated in between."""
     if rope_type == "llama3":
-        least, most = LLAMA3_TURNS
-        turns = speeds * (original_len / (2.0 * math.pi))
-        return ((turns - least) / (most - least)).clamp(0.0, 1.0)
+        least, most = LLAMA3_ROTATIONS
+        rotations = frequencies * (original_len / (2.0 * math.pi))
+        return ((rotations - least) / (most - least)).clamp(0.0, 1.0)
     # Yarn goes by the index of the rotation. Limits and rounding are those of transformers, also where they are odd.
     last, first = (
-        size * math.log(original_len / (turns * 2.0 * math.pi)) / (2.0 * math.log(theta)) for turns in YARN_TURNS
+        size * math.log(original_len / (rotations * 2.0 * math.pi)) / (2.0 * math.log(theta))
+        for rotations in YARN_ROTATIONS
     )
     begin, end = max(math.floor(first), 0), min(math.ceil(last), size - 1)
     width = end - begin or 0.001

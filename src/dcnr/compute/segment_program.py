@@ -85,7 +85,7 @@ class Saved:
     """Input activations whose gradients are sent back, one per edge of ``segment.grads_out``."""
     leaves: tuple[tuple[_Leaf, Tensor, list[Term]], ...]
     """Each use of a parameter, its leaf tensor, and the list for its deferred weight gradients (empty if none are deferred)."""
-    apart: bool
+    deferred: bool
     """Whether weight gradients are deferred, instead of being computed in the backward pass."""
 
 
@@ -194,14 +194,14 @@ class SegmentProgram:
         step: int,
         first_row: int,
         training: bool,
-        apart: bool = False,
+        deferred: bool = False,
         results: Sequence[tuple[VNodeId, int, bool]] = (),
         top_k: int = 0,
         microbatches: int = 1,
     ) -> SegmentOutputs:
         """Runs the segment's forward pass on one microbatch. Raises :class:`ComputeError` naming the VNode.
 
-        ``inputs``: canonical tensors [batch, ...] of ``in_edges``, ``inputs`` and the losses' targets, which are not changed. ``apart``:
+        ``inputs``: canonical tensors [batch, ...] of ``in_edges``, ``inputs`` and the losses' targets, which are not changed. ``deferred``:
         defer weight gradients (:mod:`~dcnr.compute.weight_gradients`). ``microbatches``: the inputs have so many, concatenated, and each
         loss is returned once for each. The rest is as in :class:`dcnr.pnode.tasks.Forward`.
         """
@@ -230,7 +230,7 @@ class SegmentProgram:
         correct: list[tuple[int, ...]] = [()] * len(segment.costs)
         leaves: list[tuple[_Leaf, Tensor, list[Term]]] = []
         library, deferring = LIBRARY, None
-        if grad and apart:
+        if grad and deferred:
             deferring = DeferringFunctional()
             library = TorchLibrary(deferring)
         squares: list[tuple[str, float]] = []
@@ -307,7 +307,7 @@ class SegmentProgram:
                 seeds=tuple(torch.full_like(loss, w) for loss, w in zip(losses, self._weights, strict=True)),
                 edges=tuple(edge_leaves[edge] for edge in segment.grads_out),
                 leaves=tuple(leaves),
-                apart=apart,
+                deferred=deferred,
             )
         return SegmentOutputs(
             outputs=tuple(leaving(values[edge].detach()) for edge in segment.out_edges),
@@ -371,7 +371,7 @@ class SegmentProgram:
                 # The next microbatch adds to the sum in place, and autograd may have made it a view of a gradient that is still
                 # to be sent, that is kept as a factor, or that is another parameter's sum.
                 if microbatch == 0:
-                    if saved.apart or memory_of(total) in taken:
+                    if saved.deferred or memory_of(total) in taken:
                         total = total.clone()
                     taken.add(memory_of(total))
             weights[leaf.holder].keep(microbatch, leaf.use, leaf.name, leaf.wide, total, terms)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from dcnr.kernels.binding import NDArray
-from dcnr.model.node_type import LLAMA3_TURNS, YARN_TURNS
+from dcnr.model.node_type import LLAMA3_ROTATIONS, YARN_ROTATIONS
 
 _TAU: Final = Decimal(math.tau)
 _TERMS: Final = 12
@@ -29,7 +29,7 @@ class Rope(NamedTuple):
     original_len: int = 0
 
     def frequencies(self) -> NDArray:
-        """The turns per position of each of the ``size / 2`` rotations, in float64."""
+        """The rotations per position of each of the ``size / 2`` pairs, in float64."""
         with localcontext(Context(prec=30)):
             log_theta, frequencies = Decimal(self.theta).ln(), []
             for index in range(self.size // 2):
@@ -43,10 +43,10 @@ class Rope(NamedTuple):
         if self.kind == "linear":
             return Decimal(0)
         if self.kind == "llama3":
-            least, most = map(Decimal, LLAMA3_TURNS)
+            least, most = map(Decimal, LLAMA3_ROTATIONS)
             return (frequency * self.original_len - least) / (most - least)
         last, first = (
-            self.size * (self.original_len / (Decimal(turns) * _TAU)).ln() / (2 * log_theta) for turns in YARN_TURNS
+            self.size * (self.original_len / (Decimal(count) * _TAU)).ln() / (2 * log_theta) for count in YARN_ROTATIONS
         )
         begin, end = max(math.floor(first), 0), min(math.ceil(last), self.size - 1)
         return 1 - (index - begin) / Decimal(end - begin or "0.001")

@@ -19,9 +19,9 @@ Settings = Mapping[str, ConfigValue]
 
 DTYPE_OF: Final[Mapping[str, str]] = {"float32": "float32", "float64": "float64", "bf16": "bfloat16"}
 """Precisions as named in files, with the dtype of their tensors."""
-LLAMA3_TURNS: Final = (1.0, 4.0)
-YARN_TURNS: Final = (1.0, 32.0)
-"""Bounds of RoPE scaling in all published models: frequencies with fewer turns in the original context are low, with more are high."""
+LLAMA3_ROTATIONS: Final = (1.0, 4.0)
+YARN_ROTATIONS: Final = (1.0, 32.0)
+"""Bounds of RoPE scaling in all published models: frequencies with fewer rotations in the original context are low, with more are high."""
 PRECISIONS: Final = tuple(DTYPE_OF)
 FLOATING: Final = frozenset(DTYPE_OF.values())
 DTYPE_BYTES: Final[Mapping[str, int]] = {"float32": 4, "float64": 8, "bfloat16": 2, "int64": 8}
@@ -405,7 +405,7 @@ def always(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> bool:
 
 
 def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
-    """Whether a node that works along the last axis keeps sequence positions apart (``by_position``): true unless that is its only axis."""
+    """Whether a node that works along the last axis keeps sequence positions independent (``by_position``): true unless that is its only axis."""
     return len(inputs[0].shape) > 1
 
 

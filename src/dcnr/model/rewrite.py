@@ -219,7 +219,7 @@ def _can_fuse(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) ->
             return False
     if stack.outputs[0].dtype != first.outputs[0].dtype:
         return False
-    # The kernel groups must stay the same: heads that a file keeps apart may be placed apart.
+    # The kernel groups must stay the same: heads in different groups may be placed on different PNodes.
     return _colocation(stack) == _colocation(first)
 
 

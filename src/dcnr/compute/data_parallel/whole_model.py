@@ -136,7 +136,7 @@ class WholeModel:
             step=step,
             first_row=first_row,
             training=training,
-            apart=self.recipe.weight_gradients == "step",
+            deferred=self.recipe.weight_gradients == "step",
         )
         # A tensor that leaves a segment may be sent to another PNode, so its memory layout must not matter.
         return (tuple(map(canonical, done.outputs)), done.losses, done.squares), done.saved
