@@ -7,6 +7,7 @@ A name alone does not identify something that can restart or be placed again. Su
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from typing import NewType
 
@@ -30,6 +31,14 @@ Instance = NewType("Instance", int)
 """Index of the entry that placed a VNode: fences frames, snapshots and caches."""
 
 SERVING, AUDIT = "serve-", "audit-"
+
+
+def sha256_of(data: bytes | bytearray | memoryview) -> Sha256:
+    return Sha256(hashlib.sha256(data).hexdigest())
+
+
+def is_sha256(text: object) -> bool:
+    return isinstance(text, str) and len(text) == 64 and all(c in "0123456789abcdef" for c in text)
 
 
 def is_temporary(session: str) -> bool:

@@ -420,11 +420,11 @@ def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
 
 def _ids(given: Keys, option: str) -> tuple[str, ...]:
     """Parses the keys or ids of a repeatable, comma-separated option. Raises :class:`UsageError`."""
-    from dcnr.trust.charter import is_id
+    from dcnr.ids import is_sha256
 
     ids = [item for text in given or () for item in parse_names(text.lower())]
     for item in ids:
-        if not is_id(item):
+        if not is_sha256(item):
             where = "`dcnr model list --json` and `dcnr data list --json` print ids"
             if option.endswith(("governor", "producer", "operator")):
                 where = "`dcnr identity show` prints the key of the person who types it"

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.errors import UsageError
-from dcnr.ids import DatasetId, Sha256
+from dcnr.ids import DatasetId, sha256_of
 from dcnr.session.dataset import Column, Manifest, Shard, shard_key
 
 SHARED = "also in training"
@@ -94,6 +94,6 @@ def held_out(contents: Iterable[bytes | memoryview], split: float, count: int) -
 
 
 def shard_of(data: bytes, column: Column, objects: dict[str, bytes]) -> Shard:
-    sha256 = Sha256(hashlib.sha256(data).hexdigest())
+    sha256 = sha256_of(data)
     objects[shard_key(sha256)] = data
     return Shard(sha256=sha256, count=len(data) // column.row_bytes)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,7 +14,7 @@ from numpy.typing import NDArray
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, Tables
 from dcnr.session.dataset import Column, Manifest, Shard, input_column, shard_key
@@ -205,7 +204,7 @@ async def _read(
 
 async def check(key: str, sha256: Sha256, data: bytes) -> None:
     # hashlib releases the interpreter lock, so the event loop can run meanwhile.
-    if await asyncio.to_thread(lambda: hashlib.sha256(data).hexdigest()) != sha256:
+    if await asyncio.to_thread(lambda: sha256_of(data)) != sha256:
         raise damaged(key, len(data))
 
 

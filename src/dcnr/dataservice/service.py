@@ -20,7 +20,7 @@ import numpy as np
 from dcnr.config import LIMITS, Limits
 from dcnr.dataservice.rows import RowReader, check, damaged
 from dcnr.errors import AlreadyExists, CorruptObject, InvalidData, NotFound, Refused, StoreUnavailable, WireError
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, is_sha256, sha256_of
 from dcnr.machine import Event, ObjectRefused
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, Store, Tables
@@ -30,7 +30,6 @@ from dcnr.session.dataset import (
     ITEM_BYTES,
     TEXT_DTYPES,
     Manifest,
-    is_sha256,
     manifest_key,
     shard_key,
     tokenizer_key,
@@ -318,7 +317,7 @@ class DataService:
             await self._note_deletion(dataset)
             await self._store.delete(manifest_key(dataset))
             self._manifests.pop(dataset, None)
-            if hashlib.sha256(data).hexdigest() == dataset:
+            if sha256_of(data) == dataset:
                 kept = {s for _, other in await self.list_datasets() for s in Manifest.from_bytes(other).shard_sizes()}
                 for sha256 in Manifest.from_bytes(data).shard_sizes():
                     if sha256 not in kept:

@@ -25,6 +25,7 @@ from dcnr.membership.identity import (
 )
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
+from dcnr.session.documents import parsing
 from dcnr.trust.charter import Charter, Charters
 
 ADMISSION = "admission"
@@ -98,11 +99,9 @@ class Admission:
     @staticmethod
     def from_bytes(data: bytes) -> Admission:
         """Parse an admission. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("admission"):
             value = json.loads(data)
             texts = {name: value[name] for name in ("community", "peer", "key", "invite")}
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise ProtocolError(f"malformed admission: {error}") from error
         if not all(isinstance(text, str) for text in texts.values()):
             raise ProtocolError("malformed admission: its parts are texts")
         return Admission(**texts)
@@ -195,11 +194,9 @@ class Community:
         signed = proof.proof
         if not is_signed(signed, PROOF, self.verify):
             raise ProtocolError("the signature of the caller is wrong")
-        try:
+        with parsing("proof"):
             value = json.loads(signed.body)
             server, community, peer = value["server"], value["community"], value["peer"]
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise ProtocolError(f"malformed proof: {error}") from error
         if server != certificate or community != self.id:
             raise ProtocolError("the caller's proof was made for another server or community")
         if not isinstance(peer, str) or not may_have(PeerId(peer), signed.key):

@@ -10,6 +10,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.session.documents import parsing
 from dcnr.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.trust.signatures import Signer as Signer
 from dcnr.trust.signatures import Verify as Verify
@@ -67,7 +68,7 @@ def read_record(signed: Signed, verify: Verify) -> PeerRecord:
     """Verify and parse a signed peer record. Raises :class:`ProtocolError` if it is too large, malformed, or not signed by its peer."""
     if len(signed.body) > RECORD_BYTES:
         raise ProtocolError(f"a peer record may have at most {RECORD_BYTES} bytes, found {len(signed.body)}")
-    try:
+    with parsing("peer record"):
         value = json.loads(signed.body)
         boot, nonce = value["incarnation"]
         least, most = value["versions"]
@@ -82,8 +83,6 @@ def read_record(signed: Signed, verify: Verify) -> PeerRecord:
             version_min=_count(least),
             version_max=_count(most),
         )
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise ProtocolError(f"malformed peer record: {error}") from error
     if not may_have(record.peer, signed.key):
         raise ProtocolError(f"the record of peer {record.peer} has the key of peer {peer_of(signed.key)}")
     if not is_signed(signed, RECORD, verify):

@@ -6,10 +6,10 @@ members and for open communities. ``CHECK`` shows whether a character was change
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass, replace
 
 from dcnr.errors import UsageError
+from dcnr.ids import sha256_of
 
 SCHEME = "dcnr://"
 _ID_CHARACTERS = 64
@@ -36,12 +36,12 @@ class Invite:
 
 
 def _check(place: str, join_key: str) -> str:
-    return hashlib.sha256(f"{place}#{join_key}".encode()).hexdigest()[:_CHECK_CHARACTERS]
+    return sha256_of(f"{place}#{join_key}".encode())[:_CHECK_CHARACTERS]
 
 
 def invite_id(join_key: str) -> str:
     """Returns the public id of an invite, a hash of its join key. It does not let anybody join."""
-    return hashlib.sha256(join_key.encode()).hexdigest()[:INVITE_ID_CHARACTERS]
+    return sha256_of(join_key.encode())[:INVITE_ID_CHARACTERS]
 
 
 def is_invite(text: str) -> bool:

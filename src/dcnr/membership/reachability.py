@@ -3,13 +3,12 @@ dial back to the address from which they see it, and only announces what has wor
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, sha256_of
 
 RELAYED = "relay"
 """Prefix of a relayed address, ``relay/RELAY/PEER``. ``RELAY`` is ``HOST:PORT``, or an orchestrator's id, which each PNode resolves itself."""
@@ -309,7 +308,7 @@ def choose_relays(
     gives all relays a similar share."""
 
     def order(relay: str) -> str:
-        return hashlib.sha256(f"{peer}/{relay}".encode()).hexdigest()
+        return sha256_of(f"{peer}/{relay}".encode())
 
     ranked = dict.fromkeys((*sorted(volunteers, key=order), *sorted(orchestrators, key=order)))
     return tuple(relay for relay in ranked if relay not in avoided)[:number]

@@ -15,7 +15,7 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, StoreUnavailable
 from dcnr.flow import Asked, Flow, Flows, Sleep
-from dcnr.ids import PeerId, SessionId
+from dcnr.ids import PeerId, SessionId, sha256_of
 from dcnr.machine import (
     Effect,
     Emit,
@@ -148,7 +148,7 @@ class Effects:
     async def dataset(self, id: str) -> Manifest | None:
         """The manifest of a dataset; ``None`` = it is missing or damaged. Raises :class:`InvalidData` if a later version wrote it."""
         data = await self.read(manifest_key(id)) if id else None
-        return Manifest.from_bytes(data) if data is not None and hashlib.sha256(data).hexdigest() == id else None
+        return Manifest.from_bytes(data) if data is not None and sha256_of(data) == id else None
 
     async def damaged(self, keys: tuple[str, ...]) -> Mapping[str, str]:
         """Verifies the hashes of store objects, retrying while the store is unavailable. Returns the damaged keys with reasons."""

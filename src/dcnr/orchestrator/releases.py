@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 from typing import Any
 
 from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
@@ -51,7 +50,7 @@ class StoredReleases:
         for id in [id for id in ids if id not in self.described]:
             data = await self._effects.read(description_key(id))
             try:
-                if data is None or hashlib.sha256(data).hexdigest() != id:
+                if data is None or sha256_of(data) != id:
                     raise ProtocolError("it is missing" if data is None else "its hash is wrong")
                 self.described[id] = Release.from_bytes(data)
             except ProtocolError as error:

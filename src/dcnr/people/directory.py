@@ -7,8 +7,8 @@ import unicodedata
 from dataclasses import dataclass
 
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
+from dcnr.ids import is_sha256
 from dcnr.people.log import Entry, LogState
-from dcnr.session.dataset import is_sha256
 
 KEY_PREFIX = "dcnr-person-"
 """The beginning of every personal key, by which a gateway tells it from its own API keys."""

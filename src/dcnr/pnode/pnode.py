@@ -7,7 +7,7 @@ from functools import partial
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
 from dcnr.flow import Flows
-from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
+from dcnr.ids import Incarnation, PeerId, SessionId, Sha256, is_sha256
 from dcnr.machine import (
     AddressesChanged,
     Computed,
@@ -69,7 +69,6 @@ from dcnr.pnode.tasks import handles_of
 from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
-from dcnr.session.dataset import is_sha256
 
 _COMPLETE_EVERY = 20
 """Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from dcnr.config import GROUP_SECRET_DIGITS
 from dcnr.errors import Unavailable
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.membership.identity import TLS_NAME
 from dcnr.runtime.durable import sync_file, sync_folder
 
@@ -102,7 +102,7 @@ def open_certificate(path: Path) -> Certificate:
 
 
 def fingerprint(der: bytes) -> Sha256:
-    return Sha256(hashlib.sha256(der).hexdigest())
+    return sha256_of(der)
 
 
 def open_secret(path: Path) -> str:

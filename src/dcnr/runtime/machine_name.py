@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 import socket
 import uuid
 from functools import cache
 from pathlib import Path
+
+from dcnr.ids import sha256_of
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -20,6 +21,6 @@ def alias() -> str:
     except OSError:  # Only Linux has it. The address of a network card is not known beyond the next router.
         secret = str(uuid.getnode())
     # Without the secret, anybody could try host names.
-    digest = hashlib.sha256(f"{socket.gethostname()}/{secret}".encode()).hexdigest()
+    digest = sha256_of(f"{socket.gethostname()}/{secret}".encode())
     # It must not look like the id of a PNode, which has more digits.
     return f"machine-{digest[:7]}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -11,7 +10,7 @@ from typing import Any
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, InvalidData, NotFound
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, sha256_of
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ObjectTransfer, TensorTable
@@ -107,6 +106,4 @@ class RowPrefetcher:
         view = backend.view(part)
         for number, position in enumerate(positions):
             view[number * size : (number + 1) * size] = source[position * size : (position + 1) * size]
-        return TensorRef(
-            handle=self._table.put(part), shape=shape, dtype=tensor.dtype, digest=hashlib.sha256(view).hexdigest()
-        )
+        return TensorRef(handle=self._table.put(part), shape=shape, dtype=tensor.dtype, digest=sha256_of(view))

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
-from dcnr.ids import Instance, Sha256, VNodeId
+from dcnr.ids import Instance, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
+from dcnr.session.documents import field_values, parsing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,19 +35,12 @@ class CheckpointManifest:
     scales: tuple[tuple[int, float], ...] = ()
 
     def to_bytes(self) -> bytes:
-        return json_bytes(
-            {
-                "step": self.step,
-                "states": {v: [s.sha256, s.size_bytes, s.version, s.instance] for v, s in self.states.items()},
-                "losses": [list(loss) for loss in self.losses],
-                "previous": self.previous,
-                "scales": [list(scale) for scale in self.scales],
-            }
-        )
+        states = {v: [s.sha256, s.size_bytes, s.version, s.instance] for v, s in self.states.items()}
+        return json_bytes(field_values(self) | {"states": states})
 
     @property
     def sha256(self) -> Sha256:
-        return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
+        return sha256_of(self.to_bytes())
 
     def check(self, step: int, versions: Mapping[VNodeId, int]) -> None:
         """Raises :class:`ProtocolError` unless the manifest is complete and consistent: of ``step``, with exactly the VNodes in
@@ -67,9 +60,9 @@ class CheckpointManifest:
     @staticmethod
     def from_bytes(data: bytes, sha256: Sha256 | None = None) -> CheckpointManifest:
         """Parse a manifest. Raises :class:`ProtocolError` if it is malformed or its hash is not ``sha256``."""
-        if sha256 is not None and hashlib.sha256(data).hexdigest() != sha256:
+        if sha256 is not None and sha256_of(data) != sha256:
             raise ProtocolError(f"the manifest's hash is not {sha256}")
-        try:
+        with parsing("manifest"):
             value: dict[str, Any] = json.loads(data)
             return CheckpointManifest(
                 step=int(value["step"]),
@@ -83,8 +76,6 @@ class CheckpointManifest:
                 previous=None if value["previous"] is None else Sha256(value["previous"]),
                 scales=tuple((int(s), float(scale)) for s, scale in value.get("scales", ())),
             )
-        except (ValueError, TypeError, KeyError, IndexError, AttributeError, RecursionError) as error:
-            raise ProtocolError(f"malformed manifest: {error}") from error
 
 
 def checkpoint_named(text: str) -> tuple[str, int | None]:

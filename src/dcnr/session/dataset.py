@@ -13,7 +13,6 @@ int64, both padded with ``IGNORED_TARGET`` to the length of the longest example.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import math
 from collections.abc import Iterable, Sequence
@@ -22,7 +21,7 @@ from typing import Any
 
 from dcnr.config import LIMITS
 from dcnr.errors import InvalidData
-from dcnr.ids import DatasetId, Sha256
+from dcnr.ids import DatasetId, Sha256, is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.node_type import AXES_MOST
 from dcnr.model.types import fewer
@@ -41,10 +40,6 @@ IGNORED_BYTES = 4
 FORMAT = 1
 NAME_CHARACTERS = 200
 _COLUMNS_SHOWN = 10
-
-
-def is_sha256(text: str) -> bool:
-    return len(text) == 64 and all(c in "0123456789abcdef" for c in text)
 
 
 DELETED = "datasets/deleted/"
@@ -162,7 +157,7 @@ class ChatCounts:
 
 
 def template_sha256(chat_template: str) -> str:
-    return hashlib.sha256(chat_template.encode(errors="surrogatepass")).hexdigest()
+    return sha256_of(chat_template.encode(errors="surrogatepass"))
 
 
 def token_columns(length: int) -> tuple[Column, ...]:
@@ -200,7 +195,7 @@ class Manifest:
 
     @property
     def id(self) -> DatasetId:
-        return DatasetId(hashlib.sha256(self.to_bytes()).hexdigest())
+        return DatasetId(sha256_of(self.to_bytes()))
 
     @property
     def chat_length(self) -> int:

@@ -6,14 +6,13 @@ host's states in a peer snapshot. It is signed with the secret that the receiver
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import astuple, dataclass, field
 
 from dcnr.errors import Refused
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, sha256_of
 from dcnr.session import tokens
 
 READ_ONLY = "/read"
@@ -63,7 +62,7 @@ class Grant:
 
 def sender_name(peer: PeerId) -> str:
     """Returns a short name of a PNode without the separators of a token."""
-    return hashlib.sha256(peer.encode()).hexdigest()[:16]
+    return sha256_of(peer.encode())[:16]
 
 
 @dataclass(slots=True, kw_only=True)

@@ -6,7 +6,6 @@ follow from record and log is written to the log before it is carried out.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -14,9 +13,10 @@ from enum import StrEnum
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.session.documents import parsing
 from dcnr.session.recipe import Recipe
 
 
@@ -109,7 +109,7 @@ class Entry:
     @property
     def header(self) -> bytes:
         """The bytes that the author signs: the entry with the hash of its body in place of the body."""
-        body = hashlib.sha256(json_bytes(dict(self.body))).hexdigest()
+        body = sha256_of(json_bytes(dict(self.body)))
         return json_bytes({**self._head(), "session": self.session, "body": body})
 
     @property
@@ -122,7 +122,7 @@ class Entry:
     @staticmethod
     def from_bytes(data: bytes) -> Entry:
         """Parse an entry. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("log entry"):
             value = json.loads(data)
             boot, nonce = value["incarnation"]
             return Entry(
@@ -136,8 +136,6 @@ class Entry:
                 key=str(value.get("key", "")),
                 signature=str(value.get("signature", "")),
             )
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise ProtocolError(f"malformed log entry: {error}") from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

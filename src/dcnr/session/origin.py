@@ -10,7 +10,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, is_sha256
+from dcnr.session.documents import field_values
 
 BLOCK_BYTES = 1 << 20
 """Size of the hashed blocks of a newly added remote table: little to read for some rows, and few hashes for a manifest."""
@@ -65,9 +66,9 @@ class Origin:
         return self.validation if split == "validation" and not self.held_out else self.train
 
     def to_json(self) -> dict[str, Any]:
-        document: dict[str, Any] = {"block_bytes": self.block_bytes, "train": [_file_json(f) for f in self.train]}
+        document: dict[str, Any] = {"block_bytes": self.block_bytes, "train": [field_values(f) for f in self.train]}
         if self.validation:
-            document["validation"] = [_file_json(f) for f in self.validation]
+            document["validation"] = [field_values(f) for f in self.validation]
         if self.held_out:
             document["held_out"] = self.held_out
         return document
@@ -96,10 +97,6 @@ def rows_of(files: Sequence[OriginFile]) -> int:
     return sum(file.rows for file in files)
 
 
-def _file_json(file: OriginFile) -> dict[str, Any]:
-    return {"uri": file.uri, "size": file.size, "rows": file.rows, "blocks": list(file.blocks)}
-
-
 def _file(document: dict[str, Any]) -> OriginFile:
     return OriginFile(
         uri=document["uri"], size=document["size"], rows=document["rows"], blocks=tuple(document["blocks"])
@@ -117,19 +114,15 @@ def origin_problem(origin: Origin, train: int, validation: int) -> str | None:
             return "a URI must have no query, name or password, because everyone can read the manifest"
         if type(file.size) is not int or type(file.rows) is not int or min(file.size, file.rows) < 1:
             return f"{file.uri}: found {file.size!r} bytes and {file.rows!r} rows"
-        if len(file.blocks) != -(-file.size // origin.block_bytes) or not all(map(_is_sha256, file.blocks)):
+        if len(file.blocks) != -(-file.size // origin.block_bytes) or not all(map(is_sha256, file.blocks)):
             return (
                 f"{file.uri}: found {len(file.blocks)} hashes of blocks of {origin.block_bytes} for {file.size} bytes"
             )
     if origin.held_out:
-        if not _is_sha256(origin.held_out) or origin.validation:
+        if not is_sha256(origin.held_out) or origin.validation:
             return "held-out rows need a sha256 and no files of their own"
         expected: tuple[int, int] = (train + validation, 0)
     else:
         expected = (train, validation)
     actual = (rows_of(origin.train), rows_of(origin.validation))
     return None if actual == expected else f"its files have {actual[0]} and {actual[1]} rows, expected {expected}"
-
-
-def _is_sha256(text: object) -> bool:
-    return isinstance(text, str) and len(text) == 64 and all(c in "0123456789abcdef" for c in text)

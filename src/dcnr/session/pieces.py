@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, is_sha256
 from dcnr.session import tokens
-from dcnr.session.dataset import is_sha256
 
 _DIGITS_MOST = 15
 """Most digits of an offset or a size in a key, so that their sum is a valid position in a file."""

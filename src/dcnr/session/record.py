@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
-from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256
+from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.session.columns import reading
+from dcnr.session.documents import field_values
 from dcnr.session.recipe import Recipe
 from dcnr.session.rows import RowOrder
 
@@ -59,30 +59,9 @@ class Record:
     """The user's name for the session, accepted in place of the id. Omitted if empty."""
 
     def to_bytes(self) -> bytes:
-        added: dict[str, Any] = {"node_types": list(self.node_types)} if self.node_types else {}
-        if self.name:
-            added["name"] = self.name
-        return json_bytes(
-            {
-                "network": self.network,
-                "network_name": self.network_name,
-                "dataset": self.dataset,
-                "tokenizer": self.tokenizer,
-                "context": self.context,
-                "rows_train": self.rows_train,
-                "rows_validation": self.rows_validation,
-                "valid_targets_per_row": self.valid_targets_per_row,
-                "recipe": self.recipe.to_json(),
-                "groups": [list(g) for g in self.groups],
-                "catalogue": self.catalogue,
-                "created_unix_s": self.created_unix_s,
-                "nonce": self.nonce,
-                "rewrites": list(self.rewrites),
-                "init": None if self.init is None else [self.init.session, self.init.step, self.init.manifest],
-                "format": self.format,
-                **added,
-            }
-        )
+        init = None if self.init is None else astuple(self.init)
+        values = field_values(self, optional=("node_types", "name"))
+        return json_bytes(values | {"recipe": self.recipe.to_json(), "init": init})
 
     def unnamed(self) -> Record:
         """Returns the record without its name, for peers that need none and whose version may not know the field."""
@@ -91,7 +70,7 @@ class Record:
     @property
     def id(self) -> SessionId:
         """The session id: 32 hex digits of a sha256 of all fields but the time, so that creation is idempotent across orchestrators."""
-        return SessionId(hashlib.sha256(replace(self, created_unix_s=0.0).to_bytes()).hexdigest()[:32])
+        return SessionId(sha256_of(replace(self, created_unix_s=0.0).to_bytes())[:32])
 
     def computed(self, network: Network, rewrites: Collection[str] | None = None) -> Network:
         """Returns the model as this session computes it: with its columns, and after its rewrites, or only after ``rewrites``."""

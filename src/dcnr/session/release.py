@@ -13,21 +13,21 @@ there are, because they read the same numbered entries (:class:`Releases`).
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from dcnr.errors import ProtocolError, UsageError
-from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId
+from dcnr.errors import UsageError
+from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId, is_sha256, sha256_of
 from dcnr.model.graph import Definition, json_bytes
 from dcnr.model.lora import SUFFIX, LoRA, is_lora, lora_in
 from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
-from dcnr.session.dataset import TokenizerRef, is_sha256
+from dcnr.session.dataset import TokenizerRef
+from dcnr.session.documents import parsing
 from dcnr.session.recipe import MIXED
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 
@@ -140,7 +140,7 @@ class Release:
 
     @property
     def id(self) -> str:
-        return hashlib.sha256(self.to_bytes()).hexdigest()
+        return sha256_of(self.to_bytes())
 
     @property
     def size_bytes(self) -> int:
@@ -190,7 +190,7 @@ class Release:
     @staticmethod
     def from_bytes(data: bytes) -> Release:
         """Parses a release. Raises :class:`ProtocolError` unless :meth:`to_bytes` would write exactly these bytes."""
-        try:
+        with parsing("release"):
             value = json.loads(data)
             if value.pop("format") not in range(1, FORMAT + 1):
                 raise ValueError(f"this version reads formats up to {FORMAT}")
@@ -206,8 +206,6 @@ class Release:
                 raise ValueError(f"{wrong} is not what it should be")
             if release.to_bytes() != data:
                 raise ValueError("not in canonical form")
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-            raise ProtocolError(f"malformed release: {error}") from error
         return release
 
 

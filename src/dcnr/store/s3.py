@@ -28,7 +28,7 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 
 from dcnr.config import Limits
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, sha256_of
 from dcnr.store.names import checked, full
 from dcnr.store.s3_errors import S3Failure
 
@@ -133,7 +133,7 @@ class S3Store:
                 if len(first) > PART_BYTES:
                     await self._in_parts(key, _MultipartUpload(key, bytes(first), chunks, sha256))
                     return
-            if hashlib.sha256(first).hexdigest() != sha256:
+            if sha256_of(first) != sha256:
                 raise _refused(key, len(first))
             await self.create(key, bytes(first))
 

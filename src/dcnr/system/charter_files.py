@@ -11,10 +11,11 @@ from securesystemslib.dsse import Envelope
 from securesystemslib.signer import Signature
 
 from dcnr.errors import ProtocolError, Refused
+from dcnr.ids import is_sha256
 from dcnr.membership.identity import Signer
 from dcnr.model.graph import json_bytes
 from dcnr.runtime.keys import verify
-from dcnr.trust.charter import CHAIN_BYTES, KEYS_MOST, Charters, OpenedEnvelope, Version, id_of, is_id
+from dcnr.trust.charter import CHAIN_BYTES, KEYS_MOST, Charters, OpenedEnvelope, Version, id_of
 
 PAYLOAD_TYPE = "application/vnd.dcnr.charter+json"
 
@@ -112,7 +113,7 @@ def _read(data: bytes) -> Envelope:
             raise ValueError(f"found {len(value['signatures'])} signatures, expected at most {2 * KEYS_MOST}")
         envelope = Envelope.from_dict(value)
         for key, signature in envelope.signatures.items():
-            if not is_id(key) or signature.unrecognized_fields:
+            if not is_sha256(key) or signature.unrecognized_fields:
                 raise ValueError(f"a signature has the wrong form: {str(key)[:80]!r}")
         if _to_bytes(envelope) != data:
             raise ValueError("it is written differently from what was signed")

@@ -7,9 +7,8 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.ids import AUDIT, SHARED
+from dcnr.ids import AUDIT, SHARED, is_sha256
 from dcnr.runtime.durable import TEMPORARY
-from dcnr.session.dataset import is_sha256
 
 OWN_NAMES = (
     "lock",

@@ -19,9 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dcnr.config import LIMITS
-from dcnr.ids import SessionId
+from dcnr.ids import SessionId, is_sha256
 from dcnr.model.memory import mb
-from dcnr.session.dataset import is_sha256
 from dcnr.system.home_cleanup import CACHES, LOGS, OWN_NAMES, PERSISTED, ROTATED_LOGS, session_folders
 
 _BLOCK_BYTES = 4096

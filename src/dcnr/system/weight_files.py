@@ -18,11 +18,10 @@ from pathlib import Path
 
 from dcnr.config import LIMITS
 from dcnr.errors import DISK_LIMIT, CorruptObject
-from dcnr.ids import Sha256
+from dcnr.ids import Sha256, is_sha256
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import TEMPORARY, pieces, replacing
 from dcnr.runtime.ports import PACKED, Content
-from dcnr.session.dataset import is_sha256
 from dcnr.session.pieces import Piece
 from dcnr.system.home_cleanup import cached_files
 from dcnr.system.home_space import HomeSpace, on_disk

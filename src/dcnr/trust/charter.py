@@ -22,15 +22,15 @@ fork. The keys of old versions keep this power: whoever has the threshold of the
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, Unavailable
+from dcnr.ids import is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
-from dcnr.trust.signatures import is_hexadecimal
+from dcnr.session.documents import field_values, parsing
 
 ENVELOPE_BYTES = 64 << 10
 """Size limit of a signed charter: 600 keys and ids fit."""
@@ -104,39 +104,17 @@ class Charter:
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
-        return json_bytes(
-            {
-                "version": self.version,
-                "name": self.name,
-                "keys": list(self.keys),
-                "threshold": self.threshold,
-                "orchestrators": list(self.orchestrators),
-                "producers": list(self.producers),
-                "operators": list(self.operators),
-                "networks": None if self.networks is None else list(self.networks),
-                "datasets": None if self.datasets is None else list(self.datasets),
-                "open": self.open,
-                "limits": dict(self.limits),
-                "protocol_min": self.protocol_min,
-                "expires": self.expires,
-                "previous": list(self.previous),
-            }
-            # Defaults are left out, so that all other charters have the same bytes and ids as before there were these fields.
-            | ({"test": True} if self.test else {})
-            | ({"approvals": self.approvals} if self.approvals != APPROVALS else {})
-            | ({"vote": True} if self.vote else {})
-            | ({"gateway_keys": True} if self.gateway_keys else {})
-        )
+        return json_bytes(field_values(self, optional=("test", "approvals", "vote", "gateway_keys")))
 
 
 def id_of(payload: bytes) -> str:
     """Returns the id of a charter version: its sha256. The id of the first version is also the community's."""
-    return hashlib.sha256(payload).hexdigest()
+    return sha256_of(payload)
 
 
 def read_charter(payload: bytes) -> Charter:
     """Parses a charter, ignoring fields of later releases. Raises :class:`ProtocolError` if it is malformed."""
-    try:
+    with parsing("charter"):
         value = json.loads(payload)
         if not isinstance(value, dict):
             raise ValueError(f"expected an object, found {_abbreviated(value)}")
@@ -167,8 +145,6 @@ def read_charter(payload: bytes) -> Charter:
             )
         if (charter.version == 1) != (not charter.previous) or len(charter.previous) > COMPETING_MOST + 1:
             raise ValueError(f"version {charter.version} cannot follow {len(charter.previous)} versions")
-    except (ValueError, RecursionError) as error:
-        raise ProtocolError(f"malformed charter: {error}") from error
     return charter
 
 
@@ -483,17 +459,12 @@ def _name(value: dict[str, Any]) -> str:
     return str(name)
 
 
-def is_id(text: object) -> bool:
-    """Whether ``text`` has the form of a key or id in a charter: 64 hexadecimal characters in lower case."""
-    return isinstance(text, str) and is_hexadecimal(text, 64)
-
-
 def _ids(value: dict[str, Any], name: str) -> tuple[str, ...]:
     ids = _field(value, name)
     if not isinstance(ids, list):
         raise ValueError(f"{name}: expected a list, found {_abbreviated(ids)}")
     for item in ids:
-        if not is_id(item):
+        if not is_sha256(item):
             raise ValueError(f"{name}: expected 64 hexadecimal characters, found {_abbreviated(item)}")
     if len(set(ids)) != len(ids):
         raise ValueError(f"{name}: one is there twice")

@@ -11,15 +11,16 @@ import json
 from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import PeerId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
+from dcnr.session.documents import parsing
 
 DRAW = "draw"
 """Signature purpose (domain separator) of a :class:`Draw`."""
 
 
 def commitment(secret: str) -> Sha256:
-    return Sha256(hashlib.sha256(secret.encode()).hexdigest())
+    return sha256_of(secret.encode())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,11 +38,9 @@ class Draw:
     @staticmethod
     def from_bytes(data: bytes) -> Draw:
         """Parses a draw. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("draw"):
             value = json.loads(data)
             interval, secret, following = value["interval"], value["secret"], value["next"]
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise ProtocolError(f"malformed draw: {error}") from error
         if not all(isinstance(text, str) for text in (interval, secret, following)):
             raise ProtocolError("malformed draw: its parts are texts")
         return Draw(interval=Sha256(interval), secret=secret, next=Sha256(following))

@@ -6,7 +6,6 @@ received. Their hashes are in receipts that the PNode itself has signed, so anyb
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -15,9 +14,10 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import CorruptObject, ProtocolError
-from dcnr.ids import PeerId, Sha256, VNodeId
+from dcnr.ids import NetworkId, PeerId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.session.documents import field_values, parsing
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
@@ -68,28 +68,20 @@ class Evidence:
     """Hashes of the stored input objects, in their order in an evidence file; empty if they could not be collected."""
 
     def to_bytes(self) -> bytes:
-        return json_bytes(
-            {
-                "receipt": signed_to_json(self.receipt),
-                "before": list(map(signed_to_json, self.before)),
-                "later": list(map(signed_to_json, self.later)),
-                "auditors": list(map(signed_to_json, self.auditors)),
-                "record": self.record.decode(),
-                "extensions": [extension.to_json() for extension in self.extensions],
-                "definition": self.definition.decode(),
-                "placement": dict(self.placement),
-                "threads": self.threads,
-                "portable": self.portable,
-                "draws": list(self.draws),
-                "stored": list(map(signed_to_json, self.stored)),
-                "objects": list(self.objects),
-            }
-        )
+        values: dict[str, Any] = field_values(self) | {
+            "receipt": signed_to_json(self.receipt),
+            "record": self.record.decode(),
+            "extensions": [extension.to_json() for extension in self.extensions],
+            "definition": self.definition.decode(),
+        }
+        for name in ("before", "later", "auditors", "stored"):
+            values[name] = list(map(signed_to_json, values[name]))
+        return json_bytes(values)
 
     @staticmethod
     def from_bytes(data: bytes) -> Evidence:
         """Parses the description. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("evidence"):
             value = json.loads(data)
             return Evidence(
                 receipt=signed_from_json(value["receipt"]),
@@ -106,8 +98,6 @@ class Evidence:
                 stored=tuple(map(signed_from_json, value["stored"])),
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
             )
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-            raise ProtocolError(f"malformed evidence: {error}") from error
 
     # --- what it says ---------------------------------------------------------------------------------------
 
@@ -151,7 +141,7 @@ class Evidence:
         own = (*self.before, self.receipt, *self.later)
         for before, after in pairwise(own):
             following = StepReceipt.from_bytes(after.body)
-            if following.previous != hashlib.sha256(before.body).hexdigest():
+            if following.previous != sha256_of(before.body):
                 raise ProtocolError(f"the receipt of {name} for step {following.step} does not follow the one before")
         for receipt in (own[-1], *self.auditors):
             peer = StepReceipt.from_bytes(receipt.body).peer
@@ -173,9 +163,9 @@ class Evidence:
             if claim.after.get(state.vnode, state.sha256) == state.sha256:
                 raise ProtocolError(f"{name} has stored the state that it had computed")
         record = Record.from_bytes(self.record)
-        if record.id != claim.session or hashlib.sha256(self.trained().to_bytes()).hexdigest() != claim.record:
+        if record.id != claim.session or sha256_of(self.trained().to_bytes()) != claim.record:
             raise ProtocolError(f"the recipe is not that of session {claim.session[:12]}")
-        if hashlib.sha256(self.definition).hexdigest() != record.network:
+        if NetworkId(sha256_of(self.definition)) != record.network:
             raise ProtocolError(f"the definition is not that of model {record.network[:12]}")
         if self.objects not in ((), self.inputs):
             raise ProtocolError("the objects are not those that have entered the step")
@@ -229,16 +219,12 @@ def open_sealed(data: bytes, verify: Verify) -> VerifiedEvidence:
         raise ProtocolError("it was changed after an orchestrator had signed it")
     evidence = _read(signed.body)
     evidence.check(verify)
-    return VerifiedEvidence(
-        id=Sha256(hashlib.sha256(data).hexdigest()), evidence=evidence, collector=peer_of(signed.key)
-    )
+    return VerifiedEvidence(id=sha256_of(data), evidence=evidence, collector=peer_of(signed.key))
 
 
 def _read(body: bytes) -> AnyEvidence:
-    try:
+    with parsing("evidence"):
         value = json.loads(body)
-    except (ValueError, RecursionError) as error:
-        raise ProtocolError(f"malformed evidence: {error}") from error
     if isinstance(value, dict) and "sum" in value:
         return WrongSum.from_json(value)
     return (
@@ -270,6 +256,6 @@ def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha25
     for sha256, size in zip(names, sizes, strict=True):
         objects[sha256] = content[start : start + size]
         start += size
-        if hashlib.sha256(objects[sha256]).hexdigest() != sha256:
+        if sha256_of(objects[sha256]) != sha256:
             raise CorruptObject(f"its object {sha256[:12]} was changed: the hash of the bytes is wrong")
     return opened, objects

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256
+from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.session.documents import field_values
 from dcnr.session.log import signed_to_json
 from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.signatures import Verify, is_signed, may_have
@@ -27,21 +27,12 @@ class IntervalReceipts:
 
     def to_bytes(self) -> bytes:
         """Returns the bytes that are stored before anybody knows which host will be audited."""
-        return json_bytes(
-            {
-                "session": self.session,
-                "instance": self.instance,
-                "first": self.first,
-                "last": self.last,
-                "receipts": {
-                    peer: [signed_to_json(signed) for signed in receipts] for peer, receipts in self.receipts.items()
-                },
-            }
-        )
+        receipts = {peer: list(map(signed_to_json, signed)) for peer, signed in self.receipts.items()}
+        return json_bytes(field_values(self) | {"receipts": receipts})
 
     @property
     def id(self) -> Sha256:
-        return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
+        return sha256_of(self.to_bytes())
 
     def claims(self, peer: PeerId, incarnation: Incarnation, verify: Verify) -> list[StepReceipt]:
         """Verifies and parses a host's receipts; being a hash chain, they need only the last signature. Raises :class:`ProtocolError` if
@@ -57,7 +48,7 @@ class IntervalReceipts:
             if identity != (self.session, peer, incarnation, self.instance, step, ""):
                 raise ProtocolError(f"PNode {peer} has given a receipt for something else in place of step {step}")
         for before, after in zip(signed, claims[1:], strict=False):
-            if after.previous != hashlib.sha256(before.body).hexdigest():
+            if after.previous != sha256_of(before.body):
                 raise ProtocolError(f"the receipt of PNode {peer} for step {after.step} does not follow the one before")
         return claims
 

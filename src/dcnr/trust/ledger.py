@@ -17,9 +17,9 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.errors import ProtocolError
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
+from dcnr.session.documents import parsing
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)
@@ -130,7 +130,7 @@ class LedgerEntry:
     @staticmethod
     def from_bytes(data: bytes) -> LedgerEntry:
         """Parses an entry. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("entry of the ledger"):
             value = json.loads(data)
             return LedgerEntry(
                 community=_name(value["community"]),
@@ -139,8 +139,6 @@ class LedgerEntry:
                 works=tuple(map(SettledWork.from_json, value["works"])),
                 ledger=None if "ledger" not in value else dict(value["ledger"]),
             )
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-            raise ProtocolError(f"malformed entry of the ledger: {error}") from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -379,7 +377,7 @@ class Ledger:
         }
 
     def _restore(self, value: Mapping[str, Any]) -> None:
-        try:
+        with parsing("state of the ledger"):
             records = {PeerId(_name(peer)): _record(parts) for peer, parts in value["records"].items()}
             sessions = {
                 SessionId(_name(session)): {PeerId(_name(peer)): _tally(parts) for peer, parts in tallies.items()}
@@ -395,8 +393,6 @@ class Ledger:
                 SessionId(_name(session)): {_name(obstacle): _count(steps) for obstacle, steps in counts.items()}
                 for session, counts in value.get("obstacles", {}).items()  # Earlier releases write none.
             }
-        except (ValueError, TypeError, KeyError, AttributeError) as error:
-            raise ProtocolError(f"malformed state of the ledger: {error}") from error
         self.records, self.sessions, self.obstacles, self._settled = records, sessions, obstacles, settled
 
 

@@ -16,6 +16,7 @@ from dataclasses import asdict, dataclass
 
 from dcnr.errors import ProtocolError, Refused
 from dcnr.model.graph import json_bytes
+from dcnr.session.documents import parsing
 
 CERTIFICATE = "certificate"
 """Signature purpose (domain separator) of an :class:`OperatorCertificate`."""
@@ -46,12 +47,10 @@ def read_certificate(body: bytes) -> OperatorCertificate:
     """Parses a certificate. Raises :class:`ProtocolError` if it is malformed or too large."""
     if len(body) > CERTIFICATE_BYTES:
         raise ProtocolError(f"a certificate may have at most {CERTIFICATE_BYTES} bytes, found {len(body)}")
-    try:
+    with parsing("certificate"):
         value = json.loads(body)
         community, subject = value["community"], value["subject"]
         serial, until_unix_s = value["serial"], value["until_unix_s"]
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise ProtocolError(f"malformed certificate: {error}") from error
     if not (isinstance(community, str) and isinstance(subject, str)):
         raise ProtocolError("malformed certificate: community and subject are texts")
     if not all(type(number) is int and 0 <= number <= NUMBER_MOST for number in (serial, until_unix_s)):

@@ -7,18 +7,17 @@ claims of both. So anybody who has these data can recompute the step without tru
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
-from dcnr.errors import ProtocolError
-from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Segment
 from dcnr.protocol.frames import Direction
+from dcnr.session.documents import field_values, parsing
 
 RECEIPT = "receipt"
 """Signature purpose (domain separator) of a receipt."""
@@ -87,34 +86,13 @@ class StepReceipt:
     """VNodes whose gradients or new weights are not finite."""
 
     def to_bytes(self) -> bytes:
-        return json_bytes(
-            {
-                "session": self.session,
-                "peer": self.peer,
-                "incarnation": [self.incarnation.boot, self.incarnation.nonce],
-                "instance": self.instance,
-                "step": self.step,
-                "grad_scale": self.grad_scale,
-                "states": dict(self.states),
-                "received": _listed(self.received),
-                "sent": _listed(self.sent),
-                "previous": self.previous,
-                "audit": self.audit,
-                "numeric_class": self.numeric_class,
-                "record": self.record,
-                "given": dict(self.given),
-                "rows": {column: list(hashes) for column, hashes in self.rows.items()},
-                "valid_targets": dict(self.valid_targets),
-                "squares": dict(self.squares),
-                "constant": dict(self.constant),
-                "losses": {v: list(losses) for v, losses in self.losses.items()},
-                "not_finite": sorted(self.not_finite),
-            }
-        )
+        edges = {"received": _listed(self.received), "sent": _listed(self.sent)}
+        others = {"incarnation": astuple(self.incarnation), "not_finite": sorted(self.not_finite)}
+        return json_bytes(field_values(self) | edges | others)
 
     @property
     def id(self) -> Sha256:
-        return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
+        return sha256_of(self.to_bytes())
 
     @property
     def after(self) -> Mapping[VNodeId, Sha256]:
@@ -129,7 +107,7 @@ class StepReceipt:
     @staticmethod
     def from_bytes(data: bytes) -> StepReceipt:
         """Parses the body of a receipt. Raises :class:`ProtocolError` if it is malformed or cannot be serialized again."""
-        try:
+        with parsing("receipt"):
             value = json.loads(data.decode())
             boot, nonce = value["incarnation"]
             claim = StepReceipt(
@@ -159,8 +137,6 @@ class StepReceipt:
             )
             claim.to_bytes()  # JSON may have numbers and characters that nobody could store.
             return claim
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-            raise ProtocolError(f"malformed receipt: {error}") from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,7 +155,7 @@ class StoredStateClaim:
     @staticmethod
     def from_bytes(data: bytes) -> StoredStateClaim:
         """Parses a claim. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("statement about a stored state"):
             session, instance, step, vnode, sha256 = json.loads(data)
             return StoredStateClaim(
                 session=SessionId(str(session)),
@@ -188,8 +164,6 @@ class StoredStateClaim:
                 vnode=VNodeId(str(vnode)),
                 sha256=Sha256(str(sha256)),
             )
-        except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            raise ProtocolError(f"malformed statement about a stored state: {error}") from error
 
 
 def _listed(directed_edges: Mapping[DirectedEdge, Sequence[Sha256]]) -> list[Any]:

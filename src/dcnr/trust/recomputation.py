@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from dcnr.errors import NotFound, UsageError
+from dcnr.ids import sha256_of
 from dcnr.session.log import PLACING, Entry, Spot
 
 
@@ -132,13 +132,13 @@ class RecomputationVerdict:
 
 def state_file(step: int, vnode: str) -> str:
     """Returns the name of the file in which the recomputing process gets a VNode's state after ``step``."""
-    return f"{step}-{hashlib.sha256(vnode.encode()).hexdigest()}.safetensors"
+    return f"{step}-{sha256_of(vnode.encode())}.safetensors"
 
 
 def combined(states: Mapping[int, Mapping[str, str]]) -> str:
     """Returns one sha256 that covers the hashes of all VNodes' states at all given checkpoint steps."""
     lines = [f"{step} {vnode} {sha256}\n" for step in sorted(states) for vnode, sha256 in sorted(states[step].items())]
-    return hashlib.sha256("".join(lines).encode()).hexdigest()
+    return sha256_of("".join(lines).encode())
 
 
 def compared(

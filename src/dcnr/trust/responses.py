@@ -6,7 +6,6 @@ recompute all tokens of a response at once, by teacher forcing. The first differ
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
@@ -14,11 +13,11 @@ from functools import cached_property
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, Sha256, VNodeId
+from dcnr.ids import PeerId, Sha256, VNodeId, is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import Ask, Constraint, Sampling
-from dcnr.session.dataset import is_sha256
+from dcnr.session.documents import parsing
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
 
@@ -32,7 +31,7 @@ def served_id(
     """Returns a digest of everything that determines a served model's responses. ``network``: id of the model's definition. ``source``:
     identifies the session or release; empty in evidence of version 0.2.0."""
     parts = [network, list(rewrites), dict(states), precision]
-    return hashlib.sha256(json_bytes([*parts, source] if source else parts)).hexdigest()
+    return sha256_of(json_bytes([*parts, source] if source else parts))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +84,7 @@ class ResponseReceipt:
     @staticmethod
     def from_bytes(data: bytes) -> ResponseReceipt:
         """Parses a receipt. Raises :class:`ProtocolError` if it is malformed or not in canonical form."""
-        try:
+        with parsing("receipt of an answer"):
             value = json.loads(data.decode())
             receipt = ResponseReceipt(
                 peer=PeerId(str(value["peer"])),
@@ -104,12 +103,10 @@ class ResponseReceipt:
             if receipt.to_bytes() != data:
                 raise ValueError("it is not in its canonical form")
             return receipt
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-            raise ProtocolError(f"malformed receipt of an answer: {error}") from error
 
     @property
     def id(self) -> Sha256:
-        return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
+        return sha256_of(self.to_bytes())
 
     @property
     def question(self) -> Ask:
@@ -198,7 +195,7 @@ class WrongResponse:
     @staticmethod
     def from_json(value: Any) -> WrongResponse:
         """Parses the evidence. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("evidence"):
             return WrongResponse(
                 receipt=signed_from_json(value["answer"]),
                 auditors=tuple(map(signed_from_json, value["auditors"])),
@@ -209,8 +206,6 @@ class WrongResponse:
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
                 source=str(value.get("source", "")),
             )
-        except (ValueError, TypeError, KeyError, AttributeError) as error:
-            raise ProtocolError(f"malformed evidence: {error}") from error
 
     @cached_property
     def answer(self) -> ResponseReceipt:
@@ -239,7 +234,7 @@ class WrongResponse:
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
             if len(other.tokens) != len(answer.tokens) or first_wrong(answer, other) < 0:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
-        network = hashlib.sha256(self.definition).hexdigest()
+        network = sha256_of(self.definition)
         if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.serving:
             raise ProtocolError(f"the weights are not those with which {name} was to answer")
         if self.objects not in ((), self.inputs):

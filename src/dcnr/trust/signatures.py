@@ -6,11 +6,10 @@ another. Verifying is passed in, because this package has no cryptography of its
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from typing import Protocol
 
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, sha256_of
 from dcnr.protocol.base import Signed
 
 Verify = Callable[[bytes, bytes, bytes], bool]
@@ -36,7 +35,7 @@ class Signer(Protocol):
 
 def peer_of(key: bytes) -> PeerId:
     """The id of the peer with this public key."""
-    return PeerId(hashlib.sha256(b"dcnr peer\0" + key).hexdigest()[:PEER_CHARACTERS])
+    return PeerId(sha256_of(b"dcnr peer\0" + key)[:PEER_CHARACTERS])
 
 
 def is_hexadecimal(text: str, characters: int) -> bool:

@@ -6,7 +6,6 @@ In a mixed session, a PNode of another class recomputes it within a tolerance (:
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
@@ -15,13 +14,14 @@ from itertools import chain
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import NetworkId, PeerId, SessionId, Sha256, VNodeId, is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.ranges import Ranges
+from dcnr.session.documents import parsing
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.session.record import Record
-from dcnr.trust.signatures import Verify, is_hexadecimal, is_signed, may_have
+from dcnr.trust.signatures import Verify, is_signed, may_have
 from dcnr.trust.tolerance import loss_distance
 
 SUM = "sum"
@@ -60,7 +60,7 @@ class SumReceipt:
     @staticmethod
     def from_bytes(data: bytes) -> SumReceipt:
         """Parses a receipt. Raises :class:`ProtocolError` if it is malformed or not in canonical form."""
-        try:
+        with parsing("receipt of a sum"):
             value = json.loads(data.decode())
             receipt = SumReceipt(
                 peer=PeerId(str(value["peer"])),
@@ -81,8 +81,6 @@ class SumReceipt:
             if receipt.to_bytes() != data:
                 raise ValueError("it is not in its canonical form")
             return receipt
-        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-            raise ProtocolError(f"malformed receipt of a sum: {error}") from error
 
     @staticmethod
     def open(signed: Signed, verify: Verify) -> SumReceipt:
@@ -121,7 +119,7 @@ def signable(squares: Iterable[float]) -> tuple[float, ...]:
 
 
 def _sha256(value: Any) -> Sha256:
-    if not is_hexadecimal(str(value), 64):
+    if not is_sha256(str(value)):
         raise ValueError(f"expected a sha256, found {str(value)[:100]!r}")
     return Sha256(str(value))
 
@@ -168,7 +166,7 @@ class WrongSum:
     @staticmethod
     def from_json(value: Any) -> WrongSum:
         """Parses the evidence. Raises :class:`ProtocolError` if it is malformed."""
-        try:
+        with parsing("evidence"):
             return WrongSum(
                 receipt=signed_from_json(value["sum"]),
                 auditors=tuple(map(signed_from_json, value["auditors"])),
@@ -181,8 +179,6 @@ class WrongSum:
                 behind=int(bool(value["behind"])),
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
             )
-        except (ValueError, TypeError, KeyError, AttributeError) as error:
-            raise ProtocolError(f"malformed evidence: {error}") from error
 
     @cached_property
     def claim(self) -> SumReceipt:
@@ -214,7 +210,7 @@ class WrongSum:
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
             if other.result == claimed.result:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict PNode {claimed.peer[:12]}")
-        if record.id != claimed.session or hashlib.sha256(self.definition).hexdigest() != record.network:
+        if record.id != claimed.session or NetworkId(sha256_of(self.definition)) != record.network:
             raise ProtocolError(f"the record or the model is not that of session {claimed.session[:12]}")
         if self.objects not in ((), self.inputs):
             raise ProtocolError("the objects are not the weights and the rows")

@@ -13,8 +13,7 @@ from pathlib import Path
 from threading import Lock
 
 from dcnr.config import LIMITS
-from dcnr.ids import Sha256
-from dcnr.session.dataset import is_sha256
+from dcnr.ids import Sha256, is_sha256
 
 logger = logging.getLogger(__name__)
 _FULL = (errno.ENOSPC, errno.EDQUOT)

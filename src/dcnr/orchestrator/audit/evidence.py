@@ -11,7 +11,6 @@ their release.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -19,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.machine import StoreDelete
 from dcnr.membership.identity import is_signed
 from dcnr.model.graph import Definition, canonical_json, json_bytes
@@ -111,7 +110,7 @@ class EvidenceArchive:
         else:
             size_bytes = 0
         sealed = seal(evidence, effects.signer)
-        id = Sha256(hashlib.sha256(sealed).hexdigest())
+        id = sha256_of(sealed)
         base = {sha256 for vnode, sha256 in evidence.states.items() if vnode in accusation.frozen}
         sources = {sha256: object_key(pairs[sha256][0], sha256) for sha256 in evidence.objects if sha256 not in base}
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, outcomes))
@@ -146,7 +145,7 @@ class EvidenceArchive:
         effects = self._effects
         assert effects.signer is not None
         sealed = seal(evidence, effects.signer)
-        id = Sha256(hashlib.sha256(sealed).hexdigest())
+        id = sha256_of(sealed)
         base = dict(evidence.frozen).values() if isinstance(evidence, WrongSum) else ()
         sources = {sha256: object_key(session, sha256) for sha256 in evidence.objects if sha256 not in base}
         if isinstance(evidence, WrongResponse) and (tokenizer := evidence.answer.tokenizer) in sources:

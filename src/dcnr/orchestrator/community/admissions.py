@@ -16,7 +16,6 @@ have 20 digits and begin with 1.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -26,7 +25,7 @@ from typing import Any
 
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
 from dcnr.flow import Flow
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, sha256_of
 from dcnr.machine import Close, Exit, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
@@ -54,7 +53,7 @@ def charter_key(number: int) -> str:
 
 def _hash(join_key: str) -> str:
     """The hash that is stored in place of a join key. It begins with the id of the invite, which is public."""
-    return hashlib.sha256(join_key.encode()).hexdigest()
+    return sha256_of(join_key.encode())
 
 
 def member_key(peer: PeerId, number: int = 1) -> str:

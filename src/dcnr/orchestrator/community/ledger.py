@@ -20,6 +20,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
+from dcnr.session.documents import parsing
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
 from dcnr.trust.verdict import FAILED
@@ -43,10 +44,8 @@ def seal(entry: LedgerEntry, signer: Signer) -> bytes:
 def open_entry(data: bytes, community: Community) -> LedgerEntry:
     """Parses a stored ledger entry. Raises :class:`ProtocolError` unless an orchestrator of this community has signed it. An orchestrator
     that only an earlier charter names counts too."""
-    try:
+    with parsing("signed entry of the ledger"):
         signed = signed_from_json(json.loads(data))
-    except (ValueError, TypeError, RecursionError) as error:
-        raise ProtocolError(f"malformed signed entry of the ledger: {error}") from error
     if not any(signed.key.hex() in version.charter.orchestrators for version in community.charters.versions):
         raise ProtocolError(f"{peer_of(signed.key)} is no orchestrator of the community")
     if not is_signed(signed, LEDGER, community.verify):

@@ -6,13 +6,12 @@ Clients report the signed receipts, and only then are responses drawn for an aud
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
 from dcnr.flow import Asked
-from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
+from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.machine import Instant
 from dcnr.membership.identity import peer_of
 from dcnr.membership.roster import Node
@@ -199,7 +198,7 @@ class ResponseAudits:
                     del self._asked[auditor]
                     then(reply)
 
-            running = self._asked[auditor] = Sha256(hashlib.sha256(receipt).hexdigest()), over
+            running = self._asked[auditor] = sha256_of(receipt), over
             self._effects.send(auditor, m.AuditAnswer(receipt=receipt))
             self._effects.after(self._effects.limits.audit_silence_s, lambda: over(None))
 

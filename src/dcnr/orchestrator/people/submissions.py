@@ -5,12 +5,12 @@ A text is stored before its log entry and deleted after it, and the reply comes 
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
 from dcnr.errors import InvalidData, NoCapacity, StoreUnavailable, Unavailable
+from dcnr.ids import sha256_of
 from dcnr.machine import StoreDelete
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
@@ -59,7 +59,7 @@ class StoredSubmissions:
     async def text(self, id: str) -> bytes | None:
         """Reads a submission's text; ``None`` = it is missing or damaged."""
         data = await self._effects.read(text_key(id))
-        return data if data is not None and hashlib.sha256(data).hexdigest() == id else None
+        return data if data is not None and sha256_of(data) == id else None
 
     # --- submitting and withdrawing -------------------------------------------------------------------------
 

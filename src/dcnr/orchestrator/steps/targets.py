@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import InvalidData
+from dcnr.ids import sha256_of
 from dcnr.model.graph import CostSpec
 from dcnr.model.network import Network
 from dcnr.model.types import CATALOGUE
@@ -132,7 +132,7 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
     for reading in _shard_reads(network, manifest, record.context):
         key = shard_key(reading.shard.sha256)
         data = await effects.read(key)
-        if data is None or hashlib.sha256(data).hexdigest() != reading.shard.sha256:
+        if data is None or sha256_of(data) != reading.shard.sha256:
             raise InvalidData(f"{key} is missing or damaged: add the data again to repair it")
         counts = data if reading.counter is None else reading.counter.add(data)
         ignored[reading.part] = ignored.get(reading.part, b"") + counts

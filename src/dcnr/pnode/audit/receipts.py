@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping
 
-from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.ids import SessionId, Sha256, VNodeId, sha256_of
 from dcnr.machine import Retain, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment, Sign
 from dcnr.protocol import messages as m
@@ -29,7 +28,7 @@ class Receipts:
             updated=frozenset(v for v, state in host.states.items() if state.updates),
             audit=SessionId("") if host.stored_in == host.session else host.session,
             numeric_class=host.numeric_class,
-            record=Sha256(hashlib.sha256(host.tickets.record).hexdigest()),
+            record=sha256_of(host.tickets.record),
             given={v: state.ref.sha256 for v, state in host.states.items()},
         )
 

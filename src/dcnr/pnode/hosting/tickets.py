@@ -8,7 +8,7 @@ from functools import partial
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, ProtocolError, Refused
 from dcnr.flow import Asked, Flows
-from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId
+from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId, is_sha256
 from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -178,7 +178,7 @@ class Hosts(dict[SessionId, Host]):
         for state in tickets.states:
             if not all(holder.addresses for holder in state.holder):
                 raise ValueError(f"the PNode that keeps the state of {state.vnode} has no address")
-            if state.sha256 and (len(state.sha256) != 64 or set(state.sha256) - set("0123456789abcdef")):
+            if state.sha256 and not is_sha256(state.sha256):
                 raise ValueError(f"{state.sha256!r} is not a sha256")
         record = Record.from_bytes(tickets.record)
         if reason := self._authority.forbids(tickets.network, record.dataset):

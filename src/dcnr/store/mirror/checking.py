@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from dcnr.errors import NotFound, ProtocolError
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import SessionId, Sha256, sha256_of
 from dcnr.runtime.ports import Store
 from dcnr.session import release
 from dcnr.session.log import log_prefix, manifest_key, record_key
@@ -193,7 +192,7 @@ class _Walk:
 
 def _readable(key: str, data: bytes) -> bool:
     """Whether a small store object looks undamaged: not empty, with the hash in its key if that has one, and parsable."""
-    if (expected := layout.hash_in(key)) is not None and hashlib.sha256(data).hexdigest() != expected:
+    if (expected := layout.hash_in(key)) is not None and sha256_of(data) != expected:
         return False
     try:
         if layout.names_others(key):

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from dcnr.errors import DCNRError, ProtocolError
-from dcnr.ids import SHARED, SessionId, Sha256, is_temporary
+from dcnr.ids import SHARED, SessionId, Sha256, is_sha256, is_temporary
 from dcnr.people import log as people
 from dcnr.session import dataset, release
 from dcnr.session.log import definition_key, manifest_key
@@ -112,7 +112,7 @@ def _named(key: str, data: bytes) -> dict[str, bool]:
         entry = json.loads(data)
         return {release.description_key(entry["release"]): False} if entry["do"] == "add" else {}
     with suppress(UnicodeDecodeError):
-        if dataset.is_sha256(added := data.decode()):
+        if is_sha256(added := data.decode()):
             return {dataset.manifest_key(added): False}
     raise ValueError("it is not the id of a dataset")
 
