@@ -13,8 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dcnr.cli.connection import find_network, leave_note, running_networks, state_folder, up_note
+from dcnr.cli.connection import find_network, leave_note, running_networks, up_note
 from dcnr.errors import Unreachable
+from dcnr.system.state import state_folder
 from tests import file_systems
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.connection import open_client, state_folder
+from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -23,6 +23,7 @@ from dcnr.cli.show.output import print_json, say, warn
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 from dcnr.system.addresses import parse_names
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.connection import find_network, state_folder, up_note
+from dcnr.cli.connection import find_network, up_note
 from dcnr.cli.flags import headings
 from dcnr.cli.generate import sampling_option
 from dcnr.cli.hub import with_hub
@@ -17,6 +17,7 @@ from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import ChatSettings, Conversation

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.system.addresses import parse_hosts
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -34,13 +35,6 @@ class UpNote:
     home: Path
     started: str | float
     """Start time of the process, which detects a reused process id (:func:`~dcnr.runtime.process_start.is_start_of`)."""
-
-
-def state_folder() -> Path:
-    """The user's state folder, as defined by the XDG base directory specification."""
-    from dcnr.roles.process import state_folder
-
-    return state_folder()
 
 
 def running_networks() -> list[UpNote]:
@@ -129,8 +123,8 @@ def find_network(given: str | None, name: str = "") -> str:
     running = _awaited()
     if not running:
         from dcnr.membership.invite import Invite
-        from dcnr.roles.process import joined_home
         from dcnr.system.home import community_of
+        from dcnr.system.state import joined_home
 
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:

@@ -12,13 +12,14 @@ from urllib.parse import urlsplit
 
 import typer
 
-from dcnr.cli.connection import find_network, state_folder
+from dcnr.cli.connection import find_network
 from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.system.addresses import parse_listen, parse_names
+from dcnr.system.addresses import is_local, parse_listen, parse_names
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     import ssl
@@ -83,7 +84,7 @@ def parse_url(given: str, option: str) -> str:
 
 
 def is_local_url(url: str) -> bool:
-    from dcnr.roles.process import is_loopback
+    from dcnr.system.addresses import is_loopback
 
     return is_loopback(urlsplit(url).hostname or "")
 
@@ -145,13 +146,6 @@ def _origin(given: str) -> str:
     except ValueError:
         pass
     raise UsageError(f"--allow-origin {given}: expected SCHEME://HOST[:PORT], as in https://chat.example.org, or *")
-
-
-def is_local(listen: str) -> bool:
-    """Whether only this machine reaches the address."""
-    from dcnr.roles.process import host_of, is_loopback
-
-    return is_loopback(host_of(listen))
 
 
 def has_packages() -> bool:

@@ -19,8 +19,8 @@ app = typer.Typer(help="Show, replace or back up the key that identifies you.", 
 
 def open_identity(file: Path | None = None) -> PrivateKey:
     """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``."""
-    from dcnr.roles.process import client_key
     from dcnr.runtime.keys import open_key
+    from dcnr.system.state import client_key
 
     path = file or client_key()
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -29,7 +29,7 @@ def open_identity(file: Path | None = None) -> PrivateKey:
 
 def own_key() -> str:
     """Returns the user's public key, or '' if there is none yet. Creates no key."""
-    from dcnr.roles.process import client_key
+    from dcnr.system.state import client_key
 
     return open_identity().key.hex() if client_key().exists() else ""
 
@@ -62,8 +62,8 @@ def new(
     ] = False,
 ) -> None:
     """Make a new key, or restore one from a backup. Not needed at first: a key is made when you need one."""
-    from dcnr.roles.process import client_key
     from dcnr.runtime.keys import copy_key
+    from dcnr.system.state import client_key
 
     path = client_key()
     if source is not None and not source.is_file():
@@ -90,8 +90,8 @@ def backup(
     file: Annotated[Path, typer.Argument(help="The file to write, for example on a USB stick. It must not exist.")],
 ) -> None:
     """Copy your private key to a file. Whoever has this file can act in your name, so keep it where only you can read it."""
-    from dcnr.roles.process import client_key
     from dcnr.runtime.keys import copy_key
+    from dcnr.system.state import client_key
 
     open_identity()
     if file.is_dir():

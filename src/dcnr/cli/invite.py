@@ -11,14 +11,13 @@ from urllib.parse import unquote, urlsplit
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.gateway import is_local
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.trust import DAYS, Operator
 from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
-from dcnr.system.addresses import parse_listen
+from dcnr.system.addresses import is_local, parse_listen
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import InviteInfo

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
-from dcnr.cli.gateway import has_packages, is_local
+from dcnr.cli.gateway import has_packages
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import GroupOption, KeepAwakeOption, PNodeHomeOption
@@ -22,7 +22,8 @@ from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import say
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
-from dcnr.system.addresses import parse_listen
+from dcnr.system.addresses import is_local, parse_listen
+from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
     from dcnr.roles.volunteer import DashboardOptions
@@ -31,12 +32,6 @@ _SEARCH_S = 3.0
 """Time to search the local network for communities, which answer in less than a second."""
 _END_S = 30.0
 """Time that ``dcnr leave`` waits for the PNode to exit, which may take 20 s to hand over its work."""
-
-
-def _home(given: Path | None) -> Path:
-    from dcnr.roles.process import joined_home
-
-    return given or joined_home()
 
 
 @headings(
@@ -100,7 +95,7 @@ def join(
     from dcnr.system.home import community_of
     from dcnr.system.home_lock import user_of
 
-    folder = _home(home)
+    folder = home or joined_home()
     if process := user_of(folder):
         raise Unavailable(
             f"this machine already takes part: process {process} is its PNode, with home {folder}. `dcnr pause` pauses it, "
@@ -178,7 +173,7 @@ def _check_loopback(invite: Invite) -> None:
     import ssl
 
     from dcnr.config import LIMITS
-    from dcnr.roles.process import host_of
+    from dcnr.system.addresses import host_of
 
     if not all(map(is_local, invite.addresses)):
         return
@@ -282,7 +277,7 @@ def pause(
     from dcnr.system.home_lock import user_of
     from dcnr.system.totals import Totals
 
-    folder = _home(home)
+    folder = home or joined_home()
     _joined(folder)
     if undo:
         (folder / settings.PAUSED).unlink(missing_ok=True)
@@ -317,7 +312,7 @@ def leave(home: PNodeHomeOption = None) -> None:
     from dcnr.system.home_lock import user_of
     from dcnr.system.settings import PAUSED
 
-    folder = _home(home)
+    folder = home or joined_home()
     community = _joined(folder).community
     remove_services_of(folder)
     process = user_of(folder)

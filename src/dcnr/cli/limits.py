@@ -53,9 +53,9 @@ def limits(
     value off removes a limit.
     """
     given = locals()
-    from dcnr.roles.process import joined_home
     from dcnr.system import settings
     from dcnr.system.home_lock import user_of
+    from dcnr.system.state import joined_home
     from dcnr.system.totals import Totals
 
     folder = home or joined_home()

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.gateway import has_packages, is_local, open_keys
+from dcnr.cli.gateway import has_packages, open_keys
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unavailable, UsageError
-from dcnr.system.addresses import PORT_MOST, parse_listen
+from dcnr.system.addresses import PORT_MOST, is_local, parse_listen
 
 if TYPE_CHECKING:
     from dcnr.roles.metrics.endpoint import MetricsEndpoint

@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 import typer
 
-from dcnr.cli.connection import state_folder
 from dcnr.cli.flags import headings, pnode_flags, pnode_keywords
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
@@ -18,6 +17,7 @@ from dcnr.cli.show.output import say
 from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
 from dcnr.system.addresses import parse_listen, parse_names, parse_ports
+from dcnr.system.state import state_folder
 
 
 @headings(

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.chat import CONTEXT, default_model, running_network
-from dcnr.cli.connection import state_folder
 from dcnr.cli.gateway import (
     KEYS,
     ApiKeyFileOption,
@@ -24,6 +23,7 @@ from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
 from dcnr.system.addresses import parse_listen
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.connection import open_client, state_folder
+from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.runtime.ports import Store

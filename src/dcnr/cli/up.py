@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.connection import every_network, state_folder, up_note
+from dcnr.cli.connection import every_network, up_note
 from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import (
     KEYS,
@@ -32,6 +32,7 @@ from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.runtime.supervisor import Child

@@ -18,8 +18,9 @@ from urllib.parse import urlsplit
 
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
 from dcnr.roles.local_access import LocalAccess, LocalKeys
-from dcnr.roles.process import host_of, is_loopback, process_in, supervised
+from dcnr.roles.process import process_in, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of
+from dcnr.system.addresses import host_of, is_loopback
 
 if TYPE_CHECKING:
     from dcnr.client.requests import Requests

@@ -19,10 +19,7 @@ from dcnr.errors import NotFound, Unavailable, UsageError
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
 from dcnr.roles.process import (
     announce_ready,
-    client_key,
     end_process,
-    host_of,
-    is_loopback,
     listen_on,
     open_sources,
     process_in,
@@ -30,6 +27,8 @@ from dcnr.roles.process import (
     stop_on_signals,
     supervised,
 )
+from dcnr.system.addresses import host_of, is_loopback
+from dcnr.system.state import client_key
 
 if TYPE_CHECKING:
     from dcnr.roles.metrics.endpoint import MetricsEndpoint

@@ -19,8 +19,9 @@ from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import lower_priority, measure_capabilities
 from dcnr.roles.gpu import check_device
 from dcnr.roles.pnode_options import PNodeOptions
-from dcnr.roles.process import Restart, end_process, host_of, is_loopback, process_in, supervised
+from dcnr.roles.process import Restart, end_process, process_in, supervised
 from dcnr.runtime.keywords import function_of
+from dcnr.system.addresses import host_of, is_loopback
 
 _PORTS = range(50051, 51051)
 

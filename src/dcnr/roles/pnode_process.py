@@ -43,16 +43,7 @@ from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
-from dcnr.roles.process import (
-    announce_ready,
-    end_process,
-    host_of,
-    is_loopback,
-    listen_on,
-    open_sources,
-    seed_of,
-    stop_on_signals,
-)
+from dcnr.roles.process import announce_ready, end_process, listen_on, open_sources, seed_of, stop_on_signals
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard
 from dcnr.runtime import children
@@ -65,6 +56,7 @@ from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
+from dcnr.system.addresses import host_of, is_loopback
 from dcnr.system.home import HomeFolder
 from dcnr.system.throttle import Throttle
 from dcnr.transport.grpc.client import OrchestratorClient

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import json
 import logging
 import os
@@ -19,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
-from dcnr.errors import AddressInUse, UsageError
+from dcnr.errors import AddressInUse
 from dcnr.protocol.messages import Descriptor
 from dcnr.roles.child import end_with_parent
 from dcnr.runtime.children import command
@@ -39,21 +38,6 @@ logger = logging.getLogger(__name__)
 
 
 _HANG_FACTOR = "DCNR_HANG_FACTOR"
-
-
-def state_folder() -> Path:
-    """The user's state folder, as defined by the XDG base directory specification."""
-    return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "dcnr"
-
-
-def client_key() -> Path:
-    """Returns the path of the user's private key."""
-    return state_folder() / "client" / "key"
-
-
-def joined_home() -> Path:
-    """The home of the PNode that ``dcnr join`` runs."""
-    return state_folder() / "joined"
 
 
 def open_sources(data_from: Sequence[str], only: bool = False, limits: Limits = LIMITS) -> Sources:
@@ -213,20 +197,6 @@ def stop_on_signals(driver: Driver) -> None:
 def seed_of(folder: HomeFolder) -> int:
     """Seed of a state machine's random generator for jitter and back-off, different for every start."""
     return int(folder.incarnation.nonce[:12], 16)
-
-
-def host_of(address: str) -> str:
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdecimal() or int(port) > 65535:
-        raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
-    return host.strip("[]")
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return host == "localhost" or ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 def _reachable(address: str) -> str:

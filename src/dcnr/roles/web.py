@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.membership.reachability import join_address
-from dcnr.roles.process import host_of, is_loopback
+from dcnr.system.addresses import host_of, is_loopback
 
 if TYPE_CHECKING:
     import uvicorn

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from contextlib import suppress
 
@@ -51,6 +52,25 @@ def parse_hosts(text: str) -> tuple[str, ...]:
         if "/" in host.removeprefix("s3://") or "@" in host:
             raise UsageError(f"--data-from takes HOST, HOST:PORT or s3://BUCKET, found {host!r}")
     return hosts
+
+
+def host_of(address: str) -> str:
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or int(port) > PORT_MOST:
+        raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
+    return host.strip("[]")
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def is_local(listen: str) -> bool:
+    """Whether only this machine reaches the address."""
+    return is_loopback(host_of(listen))
 
 
 def hide_argument(secret: str) -> None:

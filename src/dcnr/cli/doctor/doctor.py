@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.connection import open_client, running_networks, state_folder
+from dcnr.cli.connection import open_client, running_networks
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, printable, say, size
 from dcnr.cli.up import is_free
@@ -21,6 +21,7 @@ from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
+from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo
