@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
+from dcnr.membership.invite import Invite
 from dcnr.system.addresses import parse_hosts
-from dcnr.system.state import state_folder
+from dcnr.system.state import joined_home, state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -122,9 +123,7 @@ def find_network(given: str | None, name: str = "") -> str:
         return given
     running = _awaited()
     if not running:
-        from dcnr.membership.invite import Invite
         from dcnr.system.home import community_of
-        from dcnr.system.state import joined_home
 
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import shlex
 import sys
 from contextlib import suppress
@@ -18,7 +19,7 @@ from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.system.addresses import is_local, parse_listen, parse_names
+from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
 from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
@@ -84,8 +85,6 @@ def parse_url(given: str, option: str) -> str:
 
 
 def is_local_url(url: str) -> bool:
-    from dcnr.system.addresses import is_loopback
-
     return is_loopback(urlsplit(url).hostname or "")
 
 
@@ -150,8 +149,6 @@ def _origin(given: str) -> str:
 
 def has_packages() -> bool:
     """Whether the optional packages of the web server are installed."""
-    import importlib.util
-
     return importlib.util.find_spec("uvicorn") is not None
 
 

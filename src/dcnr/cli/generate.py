@@ -12,6 +12,7 @@ from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_json, say_generated, warn
 from dcnr.config import LIMITS
 from dcnr.protocol.inference import RANGES
+from dcnr.session.recipe import check_sampling_seed
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo
@@ -53,7 +54,6 @@ def generate(
 ) -> None:
     """Continue a text with a trained model. Uses a release, or the newest checkpoint of the model's newest session."""
     from dcnr.client.requests import check_prompt
-    from dcnr.session.recipe import check_sampling_seed
 
     check_sampling_seed(seed)
     check_prompt(prompt)

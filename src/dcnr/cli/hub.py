@@ -16,6 +16,7 @@ from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.model.graph import Definition
 
 CONTEXT = 1024
 """Maximum default row length of a model that is downloaded for ``train`` or ``generate``."""
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
     from dcnr.huggingface.hub import OnHub
-    from dcnr.model.graph import Definition
     from dcnr.protocol.messages import NodeInfo
     from dcnr.session.release import ReleaseInfo
 

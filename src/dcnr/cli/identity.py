@@ -10,6 +10,7 @@ import typer
 
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
+from dcnr.system.state import client_key
 
 if TYPE_CHECKING:
     from dcnr.runtime.keys import PrivateKey
@@ -20,7 +21,6 @@ app = typer.Typer(help="Show, replace or back up the key that identifies you.", 
 def open_identity(file: Path | None = None) -> PrivateKey:
     """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``."""
     from dcnr.runtime.keys import open_key
-    from dcnr.system.state import client_key
 
     path = file or client_key()
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -29,8 +29,6 @@ def open_identity(file: Path | None = None) -> PrivateKey:
 
 def own_key() -> str:
     """Returns the user's public key, or '' if there is none yet. Creates no key."""
-    from dcnr.system.state import client_key
-
     return open_identity().key.hex() if client_key().exists() else ""
 
 
@@ -63,7 +61,6 @@ def new(
 ) -> None:
     """Make a new key, or restore one from a backup. Not needed at first: a key is made when you need one."""
     from dcnr.runtime.keys import copy_key
-    from dcnr.system.state import client_key
 
     path = client_key()
     if source is not None and not source.is_file():
@@ -91,7 +88,6 @@ def backup(
 ) -> None:
     """Copy your private key to a file. Whoever has this file can act in your name, so keep it where only you can read it."""
     from dcnr.runtime.keys import copy_key
-    from dcnr.system.state import client_key
 
     open_identity()
     if file.is_dir():

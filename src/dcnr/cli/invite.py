@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from json import loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import unquote, urlsplit
@@ -11,6 +12,7 @@ from urllib.parse import unquote, urlsplit
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
@@ -148,7 +150,6 @@ def volunteer_lines(invite: str, environment: Path) -> list[str]:
 def _origin(environment: Path) -> str:
     """Returns the path or URL from which DCNR was installed, as ``tools/install`` or pip (PEP 610) has recorded it; '' = unknown."""
     from importlib.metadata import distribution
-    from json import loads
 
     if (environment / "source").is_file():
         return (environment / "source").read_text().strip()
@@ -197,7 +198,6 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """List the machines that have joined with an invite."""
-    from dcnr.cli.nodes import node_state
     from dcnr.membership.names import name_of
 
     with open_client(network) as net:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import sys
 import time
 from collections.abc import Iterator
@@ -20,9 +21,10 @@ from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import GroupOption, KeepAwakeOption, PNodeHomeOption
 from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import say
+from dcnr.config import LIMITS
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
-from dcnr.system.addresses import is_local, parse_listen
+from dcnr.system.addresses import host_of, is_local, parse_listen
 from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
@@ -119,7 +121,7 @@ def join(
     chosen = settings.merged(kept if (folder / "boot").exists() else settings.NEW_VOLUNTEER | kept, given)
     settings.parse_limits(chosen)
     check_machine_name(chosen.get("name", ""))
-    options = pnode_keywords({name: chosen.get(name) for name in (*flags, "lead")}) | {
+    options: dict[str, Any] = pnode_keywords({name: chosen.get(name) for name in (*flags, "lead")}) | {
         "threads": chosen.get("threads") or max(1, usable_cores() // 2),
         "low_priority": "no_low_priority" not in chosen,
     }
@@ -169,11 +171,7 @@ def join(
 
 def _check_loopback(invite: Invite) -> None:
     """Raises :class:`UsageError` if an invite only has loopback addresses, and no community answers there. The PNode would wait for ever."""
-    import socket
     import ssl
-
-    from dcnr.config import LIMITS
-    from dcnr.system.addresses import host_of
 
     if not all(map(is_local, invite.addresses)):
         return

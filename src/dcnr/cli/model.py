@@ -17,6 +17,7 @@ from dcnr.cli.show.figures import as_json, print_figures
 from dcnr.cli.show.output import print_fields, print_json, print_result, print_table, say
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UnknownName, UsageError
+from dcnr.model.graph import canonical_json
 
 if TYPE_CHECKING:
     from dcnr.model.network import Network
@@ -119,7 +120,6 @@ def show(
 ) -> None:
     """Show a model's VNodes, or a release's license and provenance."""
     from dcnr.model.analysis import analyse
-    from dcnr.model.graph import canonical_json
     from dcnr.model.positions import positions
     from dcnr.people.provenance import contributions
 

@@ -16,6 +16,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
+from dcnr.cli.trust import is_operator
 from dcnr.errors import UsageError
 
 if TYPE_CHECKING:
@@ -55,7 +56,6 @@ def nodes(
         return
     if export is not None and not credit:
         raise UsageError("--export writes the credit of the PNodes: add --credit")
-    from dcnr.cli.trust import is_operator
     from dcnr.membership.names import Names, name_of
     from dcnr.membership.reachability import in_words
     from dcnr.pnode.activity import describe_replica

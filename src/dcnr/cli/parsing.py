@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 from dcnr.config import GROUP_SECRET_DIGITS
 from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, is_invite, parse_invite
+from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
+from dcnr.session.recipe import OPTIMIZERS, Optimizer
 from dcnr.system.addresses import hide_argument, parse_listen
 
 if TYPE_CHECKING:
-    from dcnr.model.graph import Definition
     from dcnr.model.network import Network
-    from dcnr.session.recipe import Optimizer
 
 
 def typed_invite(text: str) -> Invite:
@@ -87,8 +87,6 @@ def read_network(file: Path) -> Network:
 
 def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
     """Builds the optimizer from its options; ``None`` means the Python API's default. Refuses an option that would have no effect."""
-    from dcnr.session.recipe import OPTIMIZERS, Optimizer
-
     if kind not in OPTIMIZERS:
         return Optimizer(kind=kind)  # The recipe refuses it, and says which there are.
     given: dict[str, Any] = {name: value for name, value in options.items() if value not in (None, "")}

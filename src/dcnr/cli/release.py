@@ -12,6 +12,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.session.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -105,7 +106,6 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.session.recipe import NOT_REPEATABLE
     from dcnr.session.release import TOKENIZER_CONFIG, is_mixed
 
     release = info.release

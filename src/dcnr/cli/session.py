@@ -30,6 +30,7 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.session import audit_facts, audits_in_words, in_words, session_facts
 from dcnr.errors import UsageError
+from dcnr.session.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Run
@@ -89,7 +90,6 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     from dcnr.membership.names import Names
     from dcnr.session.events import Evaluated, parse
     from dcnr.session.log import Entry, trained
-    from dcnr.session.recipe import NOT_REPEATABLE
     from dcnr.session.record import Record
     from dcnr.session.release import shown_source
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
@@ -115,7 +116,6 @@ async def _partner(store: Store) -> Store | None:
 async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]:
     """Asks the PNodes to upload the VNode states among ``keys`` again. Returns the keys that are still missing."""
     import asyncio
-    import time
 
     from dcnr.store.mirror.layout import hash_in
 

@@ -22,7 +22,6 @@ USABLE = ("green", "yellow")
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
     """Read the hypothetical PNodes of ``dcnr plan --pnodes``: YAML entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
-
     try:
         text = decoded(file.read_bytes())
     except (OSError, UnicodeDecodeError) as error:
@@ -38,7 +37,6 @@ def read_pnodes(file: Path) -> tuple[Candidate, ...]:
 
 
 def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
-
     try:
         entries = yaml.safe_load(text)
     except (ValueError, RecursionError, yaml.YAMLError) as error:
@@ -86,7 +84,6 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
 
 
 def as_candidate(info: NodeInfo) -> Candidate:
-
     found = candidate(
         info.descriptor.peer,
         info.capabilities,

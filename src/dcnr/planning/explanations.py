@@ -43,7 +43,6 @@ def _expected(
     net: Client, info: SessionInfo, spots: Mapping[VNodeId, PeerId], peer: str | None = None
 ) -> dict[str, Any]:
     """Predicted and measured times of a session's placement, for ``peer`` or for all PNodes. Empty if a PNode is away."""
-
     candidates = [as_candidate(node) for node in net.nodes()]
     if not spots or not {c.peer for c in candidates}.issuperset(spots.values()):
         return {}
@@ -87,7 +86,6 @@ def _placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
 def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     """All placements in a session's log, oldest first, with fields of :class:`~dcnr.session.events.Placed`. Reading a long
     log takes seconds."""
-
     placements = []
     for entry in map(Entry.from_bytes, net.session(info.session).files().entries):
         if entry.kind in PLACING:
@@ -110,7 +108,6 @@ def _why(placing: Mapping[str, Any], vnode: str) -> str:
 
 
 def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
-
     vnode, held = VNodeId(name), {spot.vnode: spot.peer for spot in info.placement}
     inside = ""
     if vnode not in held:
@@ -216,7 +213,6 @@ def _idle(info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:
 
 
 def _explain_step(net: Client, info: SessionInfo, step: int) -> dict[str, Any]:
-
     if not 1 <= step <= info.step:
         raise UsageError(f"step {step} of session {info.session[:8]}: unknown step; {info.step} steps are done")
     event = next(e for e in net.session(info.session).events(step - 1) if isinstance(e, StepDone) and e.step == step)

@@ -24,7 +24,6 @@ frame (measured), and each microbatch has at least two."""
 
 def placement_problem(written: Network, run: Network, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
     """Builds the placement problem for training ``run``, the rewritten form of the model ``written``, which PNodes also have to read."""
-
     return training_problem(
         run,
         recipe,
@@ -38,7 +37,6 @@ def pipeline_forecast(
     network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, StageTime]
 ) -> dict[str, Any]:
     """Predicts step time, throughput, bubble and traffic of a pipeline placement. Stage times include transfers; placement minimizes them."""
-
     times = [stage.seconds for stage in stages.values()]
     slowest, count = max(times), recipe.microbatches
     # In a pipeline the slowest stage works on all microbatches; filling and draining it takes the others' time once.
@@ -76,7 +74,6 @@ def pipeline_forecast(
 
 def data_parallel_forecast(problem: Problem, recipe: Recipe, pipeline: Placement) -> dict[str, Any] | None:
     """Predicts data-parallel step times, and compares them with ``pipeline``; ``None`` with twins, or if no PNode fits the model."""
-
     if problem.twins or (estimator := step_estimator(problem, GRADIENT_BITS)) is None:
         return None
     step, slowest_s = estimator.step(recipe.microbatches), max(stage.seconds for stage in pipeline.stages.values())

@@ -102,7 +102,6 @@ def planned_data(
     on_progress: Callable[[str, int, int], None] | None = None,
 ) -> PlannedData:
     """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset."""
-
     source, length = str(options.data), options.context or declared_length(model.written.definition)
     if not source:
         tokens = length if options.context or options.lora is None else min(length, ASSUMED_TOKENS)
@@ -134,7 +133,6 @@ def planned_data(
 
 def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:
     """Returns the recipe that ``dcnr train`` would choose. Without LoRA and without a length, it has one step."""
-
     if options.lora is None and options.steps is None and options.epochs is None:
         options = replace(options, steps=1)
     recipe = options.recipe(data.size)

@@ -28,7 +28,6 @@ from dcnr.system.sizes import size
 
 def inference_bytes(written: Network) -> int | None:
     """The least memory of a replica of the model with int8 weights; ``None`` = it has no replicas, because it cannot use a KV cache."""
-
     network = rewritten(written, SERVING)
     if why_no_kv_cache(network):
         return None
@@ -48,7 +47,6 @@ def inference_fit(need_bytes: int, candidates: Iterable[Candidate], adjective: s
 
 def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
-
     written = analyse(definition)
     candidates = usable(nodes)
     free = sorted(candidate.memory_bytes for candidate in candidates)

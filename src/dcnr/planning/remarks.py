@@ -22,7 +22,6 @@ from dcnr.session.record import Record
 
 def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
     """Returns two graphs of a session's model: as written in its file, and after the rewrites with which it is trained."""
-
     written = analyse(net.network(info.network)[1])
     return written, rewritten(written, Record.from_bytes(info.record).rewrites)
 
@@ -34,7 +33,6 @@ def _candidates(nodes: Sequence[NodeInfo]) -> list[Candidate]:
 
 def idle_remark(net: Client, info: SessionInfo) -> str:
     """Says that a data-parallel session has too few microbatches for the cores of the connected PNodes, and the remedy; '' = it has not."""
-
     recipe = Record.from_bytes(info.record).recipe
     if not recipe.gradient_bits or recipe.redundancy > 1:
         return ""
@@ -48,7 +46,6 @@ def idle_remark(net: Client, info: SessionInfo) -> str:
 
 def mixed_remark(net: Client, info: SessionInfo) -> str:
     """Says how much faster a session would be with ``--exact mixed``; '' = not clearly."""
-
     recipe, candidates = Record.from_bytes(info.record).recipe, _candidates(net.nodes())
     if recipe.mixed or recipe.redundancy > 1 or are_alike(candidates):
         return ""

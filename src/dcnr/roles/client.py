@@ -19,7 +19,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
 from dcnr.client.ports import ChatSplits, ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
-from dcnr.dataservice.preparation import PreparedDataset
+from dcnr.dataservice.preparation import PreparedDataset, shared_rows, with_validation
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import Invite, is_invite, parse_invite
@@ -173,7 +173,6 @@ def _prepare_plain(
     from dcnr.data.tables.prepare import prepare_tables
     from dcnr.data.tables.series import TableOptions
     from dcnr.dataservice.file_kinds import is_table
-    from dcnr.dataservice.preparation import shared_rows, with_validation
 
     choice, name = _table_options(reading), reading.name
     options = replace(choice, named=reading.named, labels=reading.labels)

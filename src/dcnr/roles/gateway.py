@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
+from dcnr.protocol import messages as m
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of
@@ -134,8 +135,6 @@ async def _serve(
 
 async def _announce(client: Requests, url: str, *, public: bool) -> None:
     """Tells the network the address for personal links, as soon as an orchestrator answers."""
-    from dcnr.protocol import messages as m
-
     while True:
         try:
             await client.expect(m.AnnounceGateway(url=url, public=public), m.PersonList)

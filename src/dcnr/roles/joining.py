@@ -7,7 +7,6 @@ import contextlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from dcnr.config import LIMITS
 from dcnr.errors import AlreadyExists, DCNRError, NotAdmitted, NotFound, ProtocolError, Unavailable, UsageError
@@ -22,15 +21,12 @@ from dcnr.orchestrator.community.admissions import charter_key, decision_key
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.runtime.durable import replace_whole
 from dcnr.runtime.keys import open_key, verify
+from dcnr.runtime.ports import Store
 from dcnr.system.charter_files import open_envelope, seal
-from dcnr.system.home import community_of
+from dcnr.system.home import HomeFolder, community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.charter import Charter, Charters, id_of
-
-if TYPE_CHECKING:
-    from dcnr.runtime.ports import Store
-    from dcnr.system.home import HomeFolder
 
 logger = logging.getLogger(__name__)
 

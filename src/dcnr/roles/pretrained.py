@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 
 if TYPE_CHECKING:
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from dcnr.client.ports import Progress
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
-    from dcnr.ids import VNodeId
 
 
 def pretrained(

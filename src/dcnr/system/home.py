@@ -46,7 +46,7 @@ from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
 from dcnr.runtime.durable import pieces, replace_durably, replacing
-from dcnr.runtime.ports import PACKED
+from dcnr.runtime.ports import PACKED, Content
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
 from dcnr.system.home_space import HomeSpace
@@ -55,7 +55,6 @@ from dcnr.system.weight_files import WeightFiles
 if TYPE_CHECKING:
     from dcnr.membership.community import SavedCommunity
     from dcnr.runtime.keys import Certificate, PrivateKey
-    from dcnr.runtime.ports import Content
 
 
 class SnapshotFile:

@@ -21,6 +21,7 @@ from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
+from dcnr.roles.pnode_options import REACHABILITY
 from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
@@ -209,7 +210,6 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
 def check_reachability(given: Path | None = None) -> Iterator[Check]:
     """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
     from dcnr.membership.reachability import UNREACHABLE
-    from dcnr.roles.pnode_options import REACHABILITY
     from dcnr.system.home_lock import user_of
 
     for home in _homes(given):

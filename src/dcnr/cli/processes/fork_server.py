@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from selectors import EVENT_READ, DefaultSelector
 
 from dcnr.cli.main import parser
+from dcnr.compute.environment import measure_kernels, prepare
 from dcnr.errors import DCNRError
 from dcnr.runtime.children import command
 from dcnr.runtime.forks import FORK_SERVERS, NUMBER, ORCHESTRATOR, PORTABLE_PNODE
@@ -95,8 +96,6 @@ def load_orchestrator() -> None:
 
 def load_pnode(*, portable: bool) -> None:
     """Preloads torch and the PNode's modules, and measures the numeric class. Raises :class:`DCNRError` if torch cannot be loaded so."""
-    from dcnr.compute.environment import measure_kernels, prepare
-
     prepare(1, portable=portable)  # Before anything that imports numpy.
     _load(*_EVERY_ROLE, *_PNODE)
     measure_kernels(1, portable)

@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli import layers
+from dcnr.cli.gateway import open_keys
 from dcnr.cli.options import JsonOption
+from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.output import print_json, print_table, say, warn
 from dcnr.errors import UnknownName, UsageError
 
@@ -64,9 +66,6 @@ def install(
 
 def _prepare_secrets(values: dict[str, Any]) -> None:
     """Reads an invite that is in a file or on standard input, and creates a missing file of API keys: a service can do neither."""
-    from dcnr.cli.gateway import open_keys
-    from dcnr.cli.parsing import read_invite
-
     if values.get("invite"):
         values["invite"] = str(read_invite(values["invite"]))
     if values.get("api_key_file"):

@@ -14,13 +14,14 @@ from dcnr.cli.show.output import EXIT_FAILURE, Verbose, duration, out, print_jso
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.membership.names import Names
+from dcnr.protocol.messages import NodeInfo
 from dcnr.session.events import REQUESTED, Other, SessionEvent, StepDone, Suspended
+from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
     from dcnr.client.blocking import Run
-    from dcnr.protocol.messages import NodeInfo
 
 
 class EventLines:
@@ -185,8 +186,6 @@ def follow_or_detach(
 
 def _warn_of_doubts(run: Run) -> None:
     """Warns if the weights may be wrong, because a differing audit result could not be confirmed or steps could not be checked."""
-    from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
-
     with suppress(Unreachable):  # The session has ended, whether or not the orchestrator still answers.
         for each in run.info().unaudited:
             if each.obstacle in (UNTRUSTED, GONE):

@@ -6,14 +6,14 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import number, print_fields, print_table, say, size
+from dcnr.ids import VNodeId
+from dcnr.session.recipe import Recipe
 
 if TYPE_CHECKING:
-    from dcnr.ids import VNodeId
     from dcnr.model.memory import Memory
     from dcnr.model.network import Network
     from dcnr.model.node_type import TensorSpec
     from dcnr.model.statistics import Figures, HostFigures
-    from dcnr.session.recipe import Recipe
 
 
 def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> dict[str, Any]:

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import duration, number, print_fields, print_table, say, size
 from dcnr.ids import PeerId, VNodeId
+from dcnr.session.recipe import Recipe
 
 if TYPE_CHECKING:
     from dcnr.membership.names import Names
     from dcnr.planning.inputs import PlannedData
     from dcnr.planning.training import Plan
-    from dcnr.session.recipe import Recipe
 
 CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at a time, and what messages cost is not counted"
 NOT_WITH_TWINS = (
