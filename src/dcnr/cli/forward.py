@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import csv
-import os
 import zipfile
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,6 +17,7 @@ from dcnr.cli.parsing import parse_columns, read_model
 from dcnr.cli.show.output import print_json, say
 from dcnr.cli.show.predictions import predictions
 from dcnr.errors import UsageError
+from dcnr.runtime.durable import replacing
 
 SHOWN_ROWS = 10
 """Number of rows whose predicted labels are printed; ``--json`` prints all."""
@@ -92,7 +92,7 @@ def write_npz(path: Path, arrays: Mapping[str, Any]) -> None:
     """Writes arrays to an npz file. ``numpy.savez`` is not used, because an output could have the name of one of its options."""
     import numpy as np
 
-    with _replacing(path) as fresh, zipfile.ZipFile(fresh, "w") as archive:
+    with replacing(path) as file, zipfile.ZipFile(file, "w") as archive:
         for name, array in arrays.items():
             with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
                 np.lib.format.write_array(member, np.asarray(array), allow_pickle=False)
@@ -108,18 +108,7 @@ def write_csv(path: Path, arrays: Mapping[str, Any], predicted: Mapping[str, Seq
         for name, rows in flat.items()
         for n in range(rows.shape[1])
     }
-    with _replacing(path) as fresh, fresh.open("w", encoding="utf-8", newline="") as file:
-        writer = csv.writer(file)
+    with replacing(path) as file:
+        writer = csv.writer(codecs.getwriter("utf-8")(file))
         writer.writerow([*(f"predicted {name}" for name in predicted), *numbers])
         writer.writerows(zip(*predicted.values(), *(map(str, column) for column in numbers.values()), strict=True))
-
-
-@contextmanager
-def _replacing(path: Path) -> Iterator[Path]:
-    """Yields a temporary path that atomically replaces ``path`` if the block succeeds."""
-    fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        yield fresh
-        fresh.replace(path)
-    finally:
-        fresh.unlink(missing_ok=True)

@@ -247,10 +247,8 @@ def up(
         restarter = Restarter(net, warn)
         while True:
             threading.Event().wait(WATCH_S)
-            for child in net.orchestrators:
-                _report_store(child)
-            for child in net.pnodes:
-                _report_gpu(child)
+            for child in (*net.orchestrators, *net.pnodes):
+                _report_log(child)
             restarter.poll(time.monotonic())
 
 
@@ -260,25 +258,19 @@ def _report_start(child: Child) -> None:
     # On standard error, so that the first line of the output is the network's address.
     if child.ready:
         warn(f"{child.title} is ready at {child.address}" + f", folder {child.name}" * (child.title != child.name))
-        (_report_store if child.pnode_name is None else _report_gpu)(child)
+        _report_log(child)
         if (gpu := GpuReport.load(child.home)) is not None and not gpu.failure:
             warn(f"{child.title}: {gpu.name} has passed its self-test, and computes in sessions with --exact mixed")
     else:
         warn(f"starting {child.title} (process {child.pid})")
 
 
-def _report_store(child: Child) -> None:
-    """Prints an orchestrator's new log messages about its store and the mirror."""
+def _report_log(child: Child) -> None:
+    """Prints a child's new log messages: an orchestrator's about its store and the mirror, a PNode's about failures of its GPU."""
+    marker, subject = (" store: ", "") if child.pnode_name is None else ("GPU: ", f"{child.title}: ")
     for line in child.new_log_lines():
-        if report := line.partition(" store: ")[2]:
-            warn(report)
-
-
-def _report_gpu(child: Child) -> None:
-    """Prints a PNode's new log messages about failures of its GPU."""
-    for line in child.new_log_lines():
-        if report := line.partition("GPU: ")[2]:
-            warn(f"{child.title}: {report}")
+        if report := line.partition(marker)[2]:
+            warn(subject + report)
 
 
 def _end(number: int, frame: object) -> None:

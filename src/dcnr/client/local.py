@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from dcnr.client.blocking import Client
 from dcnr.client.ports import Toolkit
@@ -20,19 +21,8 @@ class LocalClient:
     ``progress``: show what is started in a notebook, or on standard error if that is a terminal.
     """
 
-    def __init__(
-        self,
-        toolkit: Toolkit,
-        *,
-        pnodes: int = 3,
-        threads: int = 1,
-        home: str | Path | None = None,
-        portable: bool = False,
-        memory_bytes: int | None = None,
-        progress: bool = True,
-        device: str = "auto",
-        gpu_memory_bytes: int = 0,
-    ) -> None:
+    def __init__(self, toolkit: Toolkit, pnodes: int, home: str | Path | None, progress: bool, **options: Any) -> None:
+        """``options``: further keywords of :class:`LocalNetwork`."""
         self._toolkit = toolkit
         self._temporary = tempfile.TemporaryDirectory(prefix="dcnr-") if home is None else None
         self._home = Path(self._temporary.name if self._temporary else str(home))
@@ -40,16 +30,7 @@ class LocalClient:
         self._progress = progress
         self._starting: list[str] = []
         self._update: Update = lambda done, total, text: None
-        self._network = LocalNetwork(
-            self._home,
-            pnodes,
-            threads,
-            portable=portable,
-            memory_bytes=memory_bytes,
-            on_start=self._tell,
-            device=device,
-            gpu_memory_bytes=gpu_memory_bytes,
-        )
+        self._network = LocalNetwork(self._home, pnodes, on_start=self._tell, **options)
         self._client: Client | None = None
 
     def start(self) -> Client:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import signal
 import socket
 import ssl
-import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -19,13 +17,13 @@ from urllib.parse import urlsplit
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
 from dcnr.protocol import messages as m
 from dcnr.roles.local_access import LocalAccess, LocalKeys
-from dcnr.roles.process import process_in, supervised
+from dcnr.roles.process import process_in, report_ready, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of
-from dcnr.system.addresses import host_of, is_loopback
+from dcnr.runtime.keywords import function_of
+from dcnr.system.addresses import is_local
 
 if TYPE_CHECKING:
     from dcnr.client.requests import Requests
-    from dcnr.gateway.middleware import Access
     from dcnr.people.examples import RatedExample
 
 logger = logging.getLogger(__name__)
@@ -34,80 +32,61 @@ _ANNOUNCE_WAIT_S = 1.0
 """Time for which a starting gateway waits until the network has its address, so that a link that is printed right afterwards names it."""
 
 
-def run_gateway(
-    *,
-    network: str,
-    listen: str,
-    home: Path,
-    keys: tuple[str, ...] = (),
-    keys_for: Callable[[str, LocalAccess], tuple[str, ...]] = lambda url, access: (),
-    hosts: Iterable[str] = (),
-    origins: Iterable[str] = (),
-    precision: str = "",
-    public_url: str = "",
-    tls: ssl.SSLContext | None = None,
-    model: str = "",
-    warn: Callable[[str], None] = logger.warning,
-    ready: Callable[[str], None] = lambda address: None,
-) -> None:
-    """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GatewayOptions:
+    """``keys``: API keys, of which every request needs one; without them, ``keys_for`` returns those that the network demands at the
+    gateway's URL. ``hosts``: further host names that clients may use if ``listen`` is a loopback address. ``origins``: web origins that may
+    call the API. ``precision``: of the weights, as in ``Client.answers``. ``public_url``: the address in personal links. ``tls``: serve
+    HTTPS with this certificate. ``model``: the default model, which is kept loaded; '' = ``current``, loaded on demand. ``ready`` is called
+    with the address, unless this is a child of `dcnr up`."""
 
-    ``keys``: API keys, of which every request needs one; without them, ``keys_for`` returns those that the network demands at the
-    gateway's URL. ``hosts``: further host names that clients may use if ``listen``
-    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, as in ``Client.answers``.
-    ``public_url``: the address in personal links. ``tls``: serve HTTPS with this certificate. ``model``: the default model, which is
-    kept loaded; '' = ``current``, loaded on demand. ``ready`` is called with the address, unless this is a child of `dcnr up`.
-    """
-    from dcnr.gateway.middleware import Access
-
-    with process_in(home, quiet=True), listening(listen) as listener:
-        host = host_of(listen)
-        address = address_of(listen, listener)
-
-        def announce() -> None:
-            if supervised():
-                line = {"ready": True, "address": address, "listen": address, "peer": "", "community": False}
-                sys.stdout.write(json.dumps(line) + "\n")
-                sys.stdout.flush()
-            else:
-                ready(address)
-
-        names = (*hosts, *filter(None, [urlsplit(public_url).hostname]))
-        allowed = frozenset(name.lower() for name in names) if is_loopback(host) else None
-        access = Access(keys=keys, hosts=allowed, origins=frozenset(origins), public_url=public_url)
-        url = public_url or reachable_url("https" if tls else "http", address)
-        asyncio.run(_serve(network, listener, access, keys_for, precision, url, tls, model, warn, announce))
+    network: str
+    listen: str
+    home: Path
+    keys: tuple[str, ...] = field(default=(), repr=False)
+    keys_for: Callable[[str, LocalAccess], tuple[str, ...]] = lambda url, access: ()
+    hosts: Iterable[str] = ()
+    origins: Iterable[str] = ()
+    precision: str = ""
+    public_url: str = ""
+    tls: ssl.SSLContext | None = None
+    model: str = ""
+    warn: Callable[[str], None] = logger.warning
+    ready: Callable[[str], None] = lambda address: None
 
 
-async def _serve(
-    network: str,
-    listener: socket.socket,
-    access: Access,
-    keys_for: Callable[[str, LocalAccess], tuple[str, ...]],
-    precision: str,
-    url: str,
-    tls: ssl.SSLContext | None,
-    model: str,
-    warn: Callable[[str], None],
-    ready: Callable[[], None],
-) -> None:
+@function_of(GatewayOptions)
+def run_gateway(options: GatewayOptions) -> None:
+    """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`."""
+    with process_in(options.home, quiet=True), listening(options.listen) as listener:
+        asyncio.run(_serve(options, listener))
+
+
+async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application
+    from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
     from dcnr.inference.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 
+    address = address_of(options.listen, listener)
+    public_url, tls, model = options.public_url, options.tls, options.model
+    names = (*options.hosts, *filter(None, [urlsplit(public_url).hostname]))
+    allowed = frozenset(name.lower() for name in names) if is_local(options.listen) else None
+    access = Access(keys=options.keys, hosts=allowed, origins=frozenset(options.origins), public_url=public_url)
+    url = public_url or reachable_url("https" if tls else "http", address)
     async with (
-        connect_async(network) as client,
+        connect_async(options.network) as client,
         ChatTemplates() as templates,
-        TextModels(client, templates, precision, warn) as models,
+        TextModels(client, templates, options.precision, options.warn) as models,
         DashboardFeed(client, access.public_url) as watch,
     ):
         people = People(client, _read_examples, client.limits)
         if model:
             await models.keep_loaded(model)
-        local = LocalKeys(client, lambda found: keys_for(url, found))
+        local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)
         server = server_of(application(models, access, watched=watch, people=people, default_model=model), tls=tls)
 
@@ -124,7 +103,10 @@ async def _serve(
             if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.
                 with suppress(Unavailable):
                     await local.get()
-        ready()  # Connections wait until the server accepts them.
+        if supervised():  # Connections wait until the server accepts them.
+            report_ready(address, address)
+        else:
+            options.ready(address)
         try:
             await server.serve(sockets=[listener])
         finally:

@@ -10,8 +10,7 @@ from pathlib import Path
 
 from dcnr.config import LIMITS
 from dcnr.errors import AlreadyExists, DCNRError, NotAdmitted, NotFound, ProtocolError, Unavailable, UsageError
-from dcnr.membership.community import COMMUNITY, Admission, Community, SavedCommunity, recall
-from dcnr.membership.community import remembered as remembered_bytes
+from dcnr.membership.community import COMMUNITY, Admission, Community, recall, remembered
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
@@ -62,7 +61,7 @@ def client_security(invite: Invite, key: Path, joined: Path) -> Security:
 
     def keep() -> None:
         try:
-            replace_whole(file, remembered_bytes(community, invite.addresses))
+            replace_whole(file, remembered(community, invite.addresses))
         except OSError as error:
             logger.warning("the charter of the community cannot be kept: %s", error)
 
@@ -177,12 +176,6 @@ def _private_charter(folder: HomeFolder, founder: Path) -> bytes:
 # --- PNodes --------------------------------------------------------------------------------------------------
 
 
-def remembered(folder: HomeFolder) -> SavedCommunity | None:
-    """The community that this home has joined. Raises :class:`ProtocolError` if the file is damaged."""
-    data = folder.load(COMMUNITY)
-    return None if data is None else recall(data)
-
-
 class Membership:
     """A PNode's membership in a community: its credentials, and its admission from the first orchestrator that it reaches."""
 
@@ -194,7 +187,7 @@ class Membership:
         environment: Mapping[str, str] | None = None,
     ) -> None:
         """``environment`` names the hosts that bypass the proxy. Raises :class:`UsageError` if the home belongs to another community."""
-        known = remembered(folder)
+        known = community_of(folder.path)
         if known is not None and known.community != invite.community:
             raise UsageError(
                 f"home folder {folder.path} belongs to community {known.community[:12]}, and the invite is of "

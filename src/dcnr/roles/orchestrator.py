@@ -27,7 +27,8 @@ from dcnr.roles.process import (
     stop_on_signals,
     supervised,
 )
-from dcnr.system.addresses import host_of, is_loopback
+from dcnr.runtime.keywords import function_of
+from dcnr.system.addresses import is_local
 from dcnr.system.state import client_key
 
 if TYPE_CHECKING:
@@ -45,74 +46,53 @@ logger = logging.getLogger(__name__)
 _SECRET_BYTES = 32
 
 
-def run_orchestrator(
-    *,
-    listen: str,
-    home: Path,
-    store: str | None = None,
-    mirror: str | None = None,
-    insecure: bool = False,
-    data_from: Sequence[str] = (),
-    charters: Sequence[bytes] = (),
-    commands: str = "",
-    upnp: bool = False,
-    metrics: MetricsEndpoint | None = None,
-    ready: Callable[[str], None] = lambda address: None,
-) -> NoReturn:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OrchestratorOptions:
+    """``charters`` found a community; without them it is founded with the key of this person at an address that other machines reach, and
+    there is none at a loopback address. ``commands``: the address for commands on this machine, by default 127.0.0.1 and the port of
+    ``listen``. ``ready`` is called with it, unless this is a child of `dcnr up`. ``upnp``: ask the router to pass connections on.
+    ``metrics``: where to serve Prometheus metrics.
+
+    ``store``: a folder, a ``file://`` or an ``s3://`` URL, ``None`` = ``home/store``. ``mirror``: the same for its copy, or ``none``;
+    ``None`` = the one that the store keeps. ``data_from``: hosts with private addresses, and ``s3://`` buckets, from which the tables of
+    datasets may be read.
+    """
+
+    listen: str
+    home: Path
+    store: str | None = None
+    mirror: str | None = None
+    insecure: bool = False
+    data_from: Sequence[str] = ()
+    charters: Sequence[bytes] = ()
+    commands: str = ""
+    upnp: bool = False
+    metrics: MetricsEndpoint | None = None
+    ready: Callable[[str], None] = lambda address: None
+
+
+@function_of(OrchestratorOptions)
+def run_orchestrator(options: OrchestratorOptions) -> NoReturn:
     """Run an orchestrator with its data service until it gets a signal, then exit the process.
 
-    It serves the community whose charter is in the store, unless it is ``insecure``. ``charters`` found one; without them it is founded
-    with the key of this person at an address that other machines reach, and there is none at a loopback address. ``commands``: the address for
-    commands on this machine, by default 127.0.0.1 and the port of ``listen``. ``ready`` is called with it, unless this is a child of
-    `dcnr up`. ``upnp``: ask the router to pass connections on. ``metrics``: where to serve Prometheus metrics.
-
-    ``store``: a folder, a ``file://`` or an ``s3://`` URL, ``None`` = ``home/store``. ``mirror``: the same for its copy, or
-    ``none``; ``None`` = the one that the store keeps. ``data_from``: hosts with private
-    addresses, and ``s3://`` buckets, from which the tables of datasets may be read. Raises :class:`AddressInUse`,
-    :class:`UsageError`, :class:`Unavailable` (home), :class:`~dcnr.errors.StoreError`.
+    It serves the community whose charter is in the store, unless it is ``insecure``. Raises :class:`AddressInUse`, :class:`UsageError`,
+    :class:`Unavailable` (home), :class:`~dcnr.errors.StoreError`.
     """
-    host = host_of(listen)
-    if insecure and (charters or commands):
+    local = is_local(options.listen)
+    if options.insecure and (options.charters or options.commands):
         raise UsageError("--insecure cannot be combined with --charter and --commands, which are for communities")
-    if upnp and (insecure or is_loopback(host)):
+    if options.upnp and (options.insecure or local):
         raise UsageError(
             "--upnp lets others in through your router, so it needs --listen with an address that other machines reach, such as "
             "0.0.0.0:50050, and cannot be combined with --insecure"
         )
-    community = None
-    if charters or commands or not (insecure or is_loopback(host)):
-        if not commands:
-            commands = "127.0.0.1:0" if is_loopback(host) else f"127.0.0.1:{listen.rpartition(':')[2]}"
-        community = _Founding(charters=charters, commands=commands)
-    with process_in(home) as (folder, sink):
-        at = store or str(home / "store")
-        work = _orchestrator(listen, folder, at, mirror, data_from, sink, community, insecure, upnp, metrics, ready)
-        code = asyncio.run(work)
+    with process_in(options.home) as (folder, sink):
+        code = asyncio.run(_orchestrator(options, folder, sink))
     # Do not exit normally: the interpreter would wait for calls to a store that does not answer.
     end_process(code)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Founding:
-    """The options of an orchestrator that serves a community: the charters that found it, and the address for local commands."""
-
-    charters: Sequence[bytes]
-    commands: str
-
-
-async def _orchestrator(
-    listen: str,
-    folder: HomeFolder,
-    store_url: str,
-    mirror_given: str | None,
-    data_from: Sequence[str],
-    sink: EventSink,
-    founding: _Founding | None,
-    insecure: bool,
-    upnp: bool,
-    metrics: MetricsEndpoint | None,
-    ready: Callable[[str], None],
-) -> int:
+async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: EventSink) -> int:
     import psutil
 
     from dcnr.data.remote.tables import RemoteTables
@@ -122,7 +102,7 @@ async def _orchestrator(
     from dcnr.orchestrator.ownership.leases import last_start, lease_key
     from dcnr.orchestrator.placement.search import solve
     from dcnr.roles import last_store
-    from dcnr.roles.joining import has_charter
+    from dcnr.roles.joining import found_or_find, has_charter, presence, record_of
     from dcnr.runtime.driver import Driver, Ports
     from dcnr.runtime.shared_store import SharedStore
     from dcnr.runtime.tensors import CountedTable, NumpyBackend
@@ -131,22 +111,23 @@ async def _orchestrator(
     from dcnr.store.mirror import starting
     from dcnr.store.opening import mirror_url, open_other, open_store
     from dcnr.system import clock
+    from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.relay import Relay
     from dcnr.transport.grpc.transport import refuses
     from dcnr.transport.port_mapping import PortMapper
 
     secret = secrets.token_bytes(_SECRET_BYTES)
     driver = Driver(CountedTable(NumpyBackend()), LIMITS)
-    target = None if mirror_given is None else mirror_url(mirror_given, store_url)
+    store_url = options.store or str(options.home / "store")
+    target = None if options.mirror is None else mirror_url(options.mirror, store_url)
     plain = await open_store(store_url, os.environ)
     open_mirror = partial(open_other, os.environ)
     sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
     if target is None:
         await last_store.refuse_if_replaced(folder, plain)
     store = SharedStore(plain, driver.post)
-    tables = RemoteTables(
-        open_sources(data_from).read, lambda sha256: store.get(shard_key(sha256)), folder.path / "tables", LIMITS
-    )
+    sources = open_sources(options.data_from)
+    tables = RemoteTables(sources.read, lambda sha256: store.get(shard_key(sha256)), folder.path / "tables", LIMITS)
     data = DataService(
         store,
         secret,
@@ -160,14 +141,10 @@ async def _orchestrator(
         if known >= folder.incarnation.boot:
             logger.warning("this home was restored from a backup: start %d of it is known", known)
             folder.continue_above(known)
-    security = None
-    if founding is None and not insecure and await has_charter(store):
-        founding = _Founding(charters=(), commands="127.0.0.1:0")
-    if founding is not None:
-        from dcnr.roles.joining import found_or_find, presence, record_of
-        from dcnr.transport.grpc.credentials import Security
-
-        community = await found_or_find(store, folder, client_key(), founding.charters)
+    security, commands, local = None, "", is_local(options.listen)
+    if not options.insecure and (options.charters or options.commands or not local or await has_charter(store)):
+        commands = options.commands or f"127.0.0.1:{0 if local else options.listen.rpartition(':')[2]}"
+        community = await found_or_find(store, folder, client_key(), options.charters)
         security = Security(signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate)
     lineage, mirror = await starting.begin(
         plain,
@@ -181,9 +158,8 @@ async def _orchestrator(
         tell=partial(logger.warning, "store: %s"),
     )
     await last_store.remember(folder, plain, lineage)
-    commands = founding.commands if founding is not None else ""
     hub = await listen_on(
-        [listen],
+        [options.listen],
         folder,
         "orchestrator",
         driver,
@@ -194,12 +170,12 @@ async def _orchestrator(
         relay=Relay(LIMITS),
     )
     mapper = PortMapper()
-    if upnp:
+    if options.upnp:
         assert security is not None
         hub.descriptor = replace(hub.descriptor, addresses=await _outer_addresses(hub, mapper))
         security.record = record_of(security, hub.descriptor)
     if not supervised():
-        ready(hub.commands or hub.descriptor.addresses[0])
+        options.ready(hub.commands or hub.descriptor.addresses[0])
     machine = OrchestratorMachine(
         peer=folder.peer,
         incarnation=folder.incarnation,
@@ -223,11 +199,11 @@ async def _orchestrator(
         return message
 
     scraped: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
-    if metrics is not None:
+    if options.metrics is not None:
         from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 
         measured = OrchestratorMetrics(machine, sink, plain, mirror)
-        sink, scraped = measured.counters, metrics.serving(measured.collect)
+        sink, scraped = measured.counters, options.metrics.serving(measured.collect)
     stop_on_signals(driver)
     announce_ready(hub)
     async with _on_lan(security, hub), mapper.renewed(), _copying(mirror), scraped:
@@ -305,7 +281,7 @@ async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:
 
 def _on_lan(security: Security | None, hub: LinkHub) -> contextlib.AbstractAsyncContextManager[None]:
     """Returns a context that announces the community on the local network."""
-    if security is None or is_loopback(host_of(hub.listen)):
+    if security is None or is_local(hub.listen):
         return contextlib.nullcontext()
     # Whoever finds a closed community needs an invite anyway, so its orchestrator does not ask for the library.
     if not security.community.charter.open and importlib.util.find_spec("zeroconf") is None:

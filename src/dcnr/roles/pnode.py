@@ -21,7 +21,7 @@ from dcnr.roles.gpu import check_device
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.roles.process import Restart, end_process, process_in, supervised
 from dcnr.runtime.keywords import function_of
-from dcnr.system.addresses import host_of, is_loopback
+from dcnr.system.addresses import is_local
 
 _PORTS = range(50051, 51051)
 
@@ -80,7 +80,7 @@ def _joined(home: Path, bootstrap: tuple[str, ...]) -> Invite | None:
     from dcnr.membership.community import COMMUNITY, recall
 
     path = home / COMMUNITY
-    if not path.exists() or all(is_loopback(host_of(address)) for address in bootstrap):
+    if not path.exists() or all(map(is_local, bootstrap)):
         return None
     return Invite(community=recall(path.read_bytes()).community, addresses=bootstrap)
 
@@ -97,8 +97,7 @@ def _listen_addresses(options: PNodeOptions) -> list[str]:
 
 def _check_listen(listen: str, insecure: bool) -> None:
     """Refuse addresses other than loopback without ``insecure``, because there is no authentication."""
-    host = host_of(listen)
-    if not insecure and not is_loopback(host):
+    if not is_local(listen) and not insecure:
         raise UsageError(
             f"{listen} is reachable from other machines: join a community with `dcnr join INVITE`, or listen on 127.0.0.1. On a "
             "network that you trust, `dcnr orchestrator` and `dcnr pnode` also take --insecure"

@@ -56,7 +56,7 @@ from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
-from dcnr.system.addresses import host_of, is_loopback
+from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder
 from dcnr.system.throttle import Throttle
 from dcnr.transport.grpc.client import OrchestratorClient
@@ -155,7 +155,7 @@ class PNodeProcess:
             leader = await lead(options.lead, folder.path, self.capabilities, self._on_group, options.tell_group)
         hub.tunnels.orchestrator = driver.orchestrator_address
         mapper = PortMapper()
-        self.reach = None if is_loopback(host_of(hub.listen)) else self._reach(mapper)
+        self.reach = None if is_local(hub.listen) else self._reach(mapper)
         stop_on_signals(driver)
         tasks = [asyncio.create_task(work) for work in self._background_work(machine, leader)]
         for task in tasks:

@@ -165,18 +165,17 @@ def supervised() -> bool:
 
 
 def announce_ready(hub: LinkHub) -> None:
-    """Report to a supervising parent, as one line of JSON on stdout, that this process is ready."""
+    """Report to a supervising parent, if there is one, that this process is ready."""
     if supervised():
         address = hub.commands or next((a for a in hub.descriptor.addresses if "/" not in a), hub.listen)
-        line = {
-            "ready": True,
-            "address": address,
-            "listen": hub.listen,
-            "peer": hub.descriptor.peer,
-            "community": hub.commands != "",
-        }
-        sys.stdout.write(json.dumps(line) + "\n")
-        sys.stdout.flush()
+        report_ready(address, hub.listen, hub.descriptor.peer, community=hub.commands != "")
+
+
+def report_ready(address: str, listen: str, peer: str = "", *, community: bool = False) -> None:
+    """Writes the line of JSON for which a supervising parent waits."""
+    line = {"ready": True, "address": address, "listen": listen, "peer": peer, "community": community}
+    sys.stdout.write(json.dumps(line) + "\n")
+    sys.stdout.flush()
 
 
 def stop_on_signals(driver: Driver) -> None:

@@ -59,22 +59,12 @@ def configure(home: Path, console: int) -> LogSink:
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=True,
     )
-    strip = structlog.stdlib.ProcessorFormatter.remove_processors_meta
     file = _LogFile(home / LOG, maxBytes=_FILE_BYTES, backupCount=len(ROTATED_LOGS), delay=True)
-    file.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=shared,
-            processors=[strip, structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str)],
-        )
-    )
     stderr = logging.StreamHandler()
     stderr.setLevel(console)
-    stderr.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=shared,
-            processors=[strip, structlog.processors.format_exc_info, _line],
-        )
-    )
+    first = structlog.stdlib.ProcessorFormatter.remove_processors_meta, structlog.processors.format_exc_info
+    for handler, render in ((file, structlog.processors.JSONRenderer(default=str)), (stderr, _line)):
+        handler.setFormatter(structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=[*first, render]))
     root = logging.getLogger()
     root.handlers[:] = [file, stderr]
     root.setLevel(logging.INFO)

@@ -119,12 +119,13 @@ def check_disk() -> Check:
 def check_machine() -> Check:
     import psutil
 
+    from dcnr.roles.capabilities import usable_cores
     from dcnr.system.memory import available_bytes
 
     total, available = psutil.virtual_memory().total, available_bytes()
     few = available < 2 * LIMITS.pnode_overhead_bytes
     fix = f"end other programs. A PNode needs {size(LIMITS.pnode_overhead_bytes)} and the memory of its VNodes"
-    found = f"{_cores()} cores, {size(total)} memory, {size(available)} available"
+    found = f"{usable_cores()} cores, {size(total)} memory, {size(available)} available"
     return Check(name="machine", found=found, fix=fix if few else "")
 
 
@@ -242,9 +243,10 @@ def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
 
 def check_computing(minutes: float) -> Check:
     from dcnr.cli.doctor.computing import examine
+    from dcnr.roles.capabilities import usable_cores
     from dcnr.system.memory import available_bytes
 
-    report = examine(60 * minutes, _cores(), available_bytes())
+    report = examine(60 * minutes, usable_cores(), available_bytes())
     compared = f"{report.results:,} results and {size(report.memory_bytes)} of memory"
     if not report.faults:
         return Check(name="computing", found=f"{compared} were the same every time")
@@ -255,11 +257,6 @@ def check_computing(minutes: float) -> Check:
         "processor and memory to their normal values, clean the fans, and test the memory (memtest86+)",
         fatal=True,
     )
-
-
-def _cores() -> int:
-    """Returns the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def checks(store: str | None, network: str | None, home: Path | None = None) -> Iterator[Check]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
@@ -19,8 +19,6 @@ from dcnr.session.events import REQUESTED, Other, SessionEvent, StepDone, Suspen
 from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
 
 if TYPE_CHECKING:
-    from rich.progress import Progress, TaskID
-
     from dcnr.client.blocking import Run
 
 
@@ -45,89 +43,46 @@ class EventLines:
         return printable(self._names.in_text(line))
 
 
-class SessionDisplay:
-    """Base class of the renderers of a session's events: JSON lines, plain lines or a progress bar."""
-
-    def __enter__(self) -> SessionDisplay:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        return None
-
-    def show(self, event: SessionEvent) -> None:
-        raise NotImplementedError
+def _print_event(event: SessionEvent) -> None:
+    if isinstance(event, Other):
+        print_json({"event": event.name, **event.values})
+    else:
+        print_json({"event": event.kind, **event.data()})
 
 
-class JsonView(SessionDisplay):
-    """Prints every event as one JSON line."""
+@contextmanager
+def _plain_view(meter: Meter, lines: EventLines) -> Iterator[Callable[[SessionEvent], None]]:
+    """Yields a function that prints events as plain lines, about twenty for the steps of a session."""
+    every = max(1, meter.steps // 20)
 
-    def show(self, event: SessionEvent) -> None:
-        if isinstance(event, Other):
-            print_json({"event": event.name, **event.values})
-        else:
-            print_json({"event": event.kind, **event.data()})
-
-
-class PlainView(SessionDisplay):
-    """Prints plain lines, about twenty for the steps of a session."""
-
-    def __init__(self, steps: int, lines: EventLines, done: int) -> None:
-        self._meter = Meter(steps, done)
-        self._lines = lines
-        self._every = max(1, steps // 20)
-
-    def show(self, event: SessionEvent) -> None:
-        self._meter.take(event)
-        if isinstance(event, StepDone) and (event.step % self._every == 0 or event.step in (1, self._meter.steps)):
-            say(f"step {event.step}/{self._meter.steps}  {self._meter.figures()}")
-        for line in self._lines.of(event):
+    def show(event: SessionEvent) -> None:
+        meter.take(event)
+        if isinstance(event, StepDone) and (event.step % every == 0 or event.step in (1, meter.steps)):
+            say(f"step {event.step}/{meter.steps}  {meter.figures()}")
+        for line in lines.of(event):
             say(line)
 
-
-class BarView(SessionDisplay):
-    """Shows a progress bar with figures, and event lines above it."""
-
-    def __init__(self, steps: int, lines: EventLines, done: int) -> None:
-        from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
-
-        self._meter = Meter(steps, done)
-        self._lines = lines
-        self._progress: Progress = Progress(
-            BarColumn(bar_width=None),
-            MofNCompleteColumn(),
-            TextColumn("{task.description}"),
-            TextColumn("{task.fields[left]}"),
-            console=out(),
-            expand=True,
-        )
-        self._task: TaskID = self._progress.add_task("starting", total=steps, left="")
-
-    def __enter__(self) -> BarView:
-        self._progress.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._progress.stop()
-
-    def show(self, event: SessionEvent) -> None:
-        self._meter.take(event)
-        left_s = self._meter.remaining_s
-        self._progress.update(
-            self._task,
-            completed=self._meter.step,
-            description=self._meter.figures() or "starting",
-            left="" if left_s is None else f"{duration(left_s)} left",
-        )
-        for line in self._lines.of(event):
-            self._progress.console.print(line, markup=False)
+    yield show
 
 
-def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> SessionDisplay:
-    """Returns the renderer of a session's events: JSON lines if asked for, a progress bar on a terminal, else plain lines."""
-    if json:
-        return JsonView()
-    lines = EventLines(nodes)
-    return BarView(steps, lines, done) if out().is_terminal else PlainView(steps, lines, done)
+@contextmanager
+def _bar_view(meter: Meter, lines: EventLines) -> Iterator[Callable[[SessionEvent], None]]:
+    """Yields a function that shows events as a progress bar with figures, and lines above it."""
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+
+    texts = TextColumn("{task.description}"), TextColumn("{task.fields[left]}")
+    progress = Progress(BarColumn(bar_width=None), MofNCompleteColumn(), *texts, console=out(), expand=True)
+    task = progress.add_task("starting", total=meter.steps, left="")
+
+    def show(event: SessionEvent) -> None:
+        meter.take(event)
+        left = "" if (left_s := meter.remaining_s) is None else f"{duration(left_s)} left"
+        progress.update(task, completed=meter.step, description=meter.figures() or "starting", left=left)
+        for line in lines.of(event):
+            progress.console.print(line, markup=False)
+
+    with progress:
+        yield show
 
 
 def follow(
@@ -140,9 +95,10 @@ def follow(
     """Shows a session's events until it ends, passing on exceptions of the iteration. Returns False if it was suspended other than by a
     user's request. ``nodes`` asks the network for its PNodes. ``done``: number of steps that were done before."""
     event: SessionEvent | None = None
-    with view(steps, json, nodes, done) as shown:
+    view = _bar_view if out().is_terminal else _plain_view
+    with nullcontext(_print_event) if json else view(Meter(steps, done), EventLines(nodes)) as show:
         for event in events:
-            shown.show(event)
+            show(event)
     return not isinstance(event, Suspended) or event.reason == REQUESTED
 
 
