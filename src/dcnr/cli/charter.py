@@ -22,6 +22,8 @@ from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
+from dcnr.ids import is_sha256
+from dcnr.runtime.durable import replace_durably
 from dcnr.system.addresses import parse_names
 from dcnr.system.state import state_folder
 
@@ -270,7 +272,6 @@ def propose(
 @app.command("sign")
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
     """Sign the newest version in a charter file, and show its changes."""
-    from dcnr.runtime.durable import replace_durably
     from dcnr.system.charter_files import add_signature, read_draft, to_file
 
     draft = _read([file])
@@ -421,8 +422,6 @@ def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
 
 def _ids(given: Keys, option: str) -> tuple[str, ...]:
     """Parses the keys or ids of a repeatable, comma-separated option. Raises :class:`UsageError`."""
-    from dcnr.ids import is_sha256
-
     ids = [item for text in given or () for item in parse_names(text.lower())]
     for item in ids:
         if not is_sha256(item):

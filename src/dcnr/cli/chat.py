@@ -5,13 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from dcnr.cli.connection import find_network, up_note
-from dcnr.cli.flags import headings
-from dcnr.cli.generate import sampling_option
+from dcnr.cli.flags import adding, headings, parameter
+from dcnr.cli.generate import SAMPLING, sampling_option
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import warn
@@ -31,7 +31,8 @@ MEMORY_SHARE = 0.75
 """Share of the available memory that is offered by a network started only for a chat."""
 
 
-@headings({"Sampling (default: the model's own settings)": "temperature top_p top_k min_p repetition_penalty"})
+@headings({"Sampling (default: the model's own settings)": " ".join(SAMPLING)})
+@adding([parameter(name, int if name == "top_k" else float, None, sampling_option(name)) for name in SAMPLING])
 def chat(
     name: Annotated[
         str,
@@ -42,11 +43,6 @@ def chat(
         ),
     ] = "",
     system: Annotated[str, typer.Option(help="System prompt: instructions for the model.")] = "",
-    temperature: Annotated[float | None, sampling_option("temperature")] = None,
-    top_p: Annotated[float | None, sampling_option("top_p")] = None,
-    top_k: Annotated[int | None, sampling_option("top_k")] = None,
-    min_p: Annotated[float | None, sampling_option("min_p")] = None,
-    repetition_penalty: Annotated[float | None, sampling_option("repetition_penalty")] = None,
     max_tokens: Annotated[
         int, typer.Option(min=1, max=LIMITS.integer_most, help="Maximum tokens per response.")
     ] = 2048,
@@ -61,18 +57,12 @@ def chat(
     ] = False,
     yes: YesOption = False,
     network: NetworkOption = None,
+    **sampling: Any,
 ) -> None:
     """Chat with a model in the terminal. If no network runs, one is started for the conversation.
 
     Ctrl-C stops a response, Ctrl-D ends. From a pipe, each line is a message.
     """
-    sampling = {
-        "temperature": temperature,
-        "top_p": top_p,
-        "top_k": top_k,
-        "min_p": min_p,
-        "repetition_penalty": repetition_penalty,
-    }
     with running_network(network, "this conversation") as address:
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal

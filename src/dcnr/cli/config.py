@@ -59,8 +59,7 @@ def show(
             flags = {name: value for name, value in top.params.items() if _flagged(top, name)}
         rows.append(_row(option, parent, flags, layer))
     if json:
-        for row in rows:
-            print_json(row)
+        print_json(*rows)
         return
     print_table(
         ("command", "option", "value", "from"),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.runtime.durable import lock, replace_whole
 from dcnr.system.addresses import parse_hosts
 from dcnr.system.state import joined_home, state_folder
 
@@ -93,8 +94,6 @@ def _file() -> Path:
 
 def _record(*own: UpNote) -> None:
     """Rewrites the file of running networks under a lock, replacing this process's note with ``own``, or removing it."""
-    from dcnr.runtime.durable import lock
-
     path = _file()
     guard = path.with_suffix(".lock")
     with guard.open("a") as file:
@@ -106,11 +105,9 @@ def _record(*own: UpNote) -> None:
         if not notes:
             path.unlink(missing_ok=True)
             return
-        fresh = path.with_suffix(f".{os.getpid()}")
         newest, *earlier = [note for note in notes if note["address"]] or [{}]
         starting = [note for note in notes if not note["address"]]
-        fresh.write_text(json.dumps(newest | {"earlier": earlier, "starting": starting}))
-        fresh.replace(path)
+        replace_whole(path, json.dumps(newest | {"earlier": earlier, "starting": starting}).encode())
 
 
 def find_network(given: str | None, name: str = "") -> str:

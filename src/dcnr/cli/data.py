@@ -225,8 +225,7 @@ def list_datasets(network: NetworkOption = None, json: JsonOption = False) -> No
     with open_client(network) as net:
         facts = [_facts(dataset, manifest) for dataset, manifest in net.datasets()]
     if json:
-        for fact in facts:
-            print_json(fact)
+        print_json(*facts)
         return
     print_table(
         ("dataset", "name", "kind", "train", "validation", "size"),

@@ -19,6 +19,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
+from dcnr.runtime.durable import replacing
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Weights
@@ -66,23 +67,17 @@ def export(
     with open_client(network) as net, progress_bar() as progress, _naming(file):
         weights = net.weights(name)
         dtype = write_weights(file, weights, progress)
-    written = file.stat().st_size
-    print_result(
-        json,
-        {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": written},
-        f"{file}: {_named(weights)}, {size(written)} in {dtype}",
-    )
+    print_result(json, *_written(file, weights, dtype))
 
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
     """Writes weights to a safetensors file, one VNode in memory at a time, and returns the dominant dtype. A partial file is removed."""
     from dcnr.model.analysis import analyse
-    from dcnr.runtime.durable import replacing
+    from dcnr.roles.pretrained import reading
     from dcnr.runtime.tensors import widened
     from dcnr.session.state_format import NAMES, encode_header
 
     nodes = analyse(weights.definition).vnodes
-    total, done = sum(info.parameter_bytes for info in nodes.values()), 0
     metadata = {"format": FORMAT, "name": weights.name, "step": str(weights.step)}
     widest = [
         (f"{vnode}.{spec.name}", "F64", spec.shape) for vnode in weights.vnodes for spec in nodes[vnode].parameters
@@ -91,23 +86,18 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     space = len(encode_header(widest, metadata)) + 8 * len(widest)
     tensors: list[tuple[str, str, Sequence[int]]] = []
     sizes = Counter[str]()
-    with replacing(file, durable=True) as stream:
+    with replacing(file, durable=True) as stream, reading(weights, progress) as read:
         stream.seek(space)
         for vnode in weights.vnodes:
-            if progress is not None:
-                progress("writing", done, total)
-            for name, array in weights.read_stored(vnode).items():
+            for name, array in read(vnode).items():
                 if array.itemsize == 2 and array.size % 2:
                     # Readers need aligned elements, and the format allows no padding between tensors.
                     array = widened(array)
                 dtype = "bfloat16" if array.dtype.name == "uint16" else array.dtype.name
-                tensors.append((name, NAMES[dtype], array.shape))
+                tensors.append((f"{vnode}.{name}", NAMES[dtype], array.shape))
                 sizes[dtype] += stream.write(array.tobytes())
-            done += nodes[vnode].parameter_bytes
         stream.seek(0)
         stream.write(encode_header(tensors, metadata, space))
-        if progress is not None:
-            progress("writing", done, total)
     return sizes.most_common(1)[0][0]
 
 
@@ -181,13 +171,17 @@ def export_gguf(
         remarks = save_gguf(weights, file, modelfile, dtype, progress)
     for remark in remarks:
         warn(remark)
-    written, beside = file.stat().st_size, str(modelfile) if modelfile.exists() else None
-    print_result(
-        json,
-        {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": written}
-        | {"modelfile": beside, "warnings": remarks},
-        f"{file}: {_named(weights)}, {size(written)} in {dtype}" + f"; for Ollama: {beside}" * bool(beside),
-    )
+    facts, line = _written(file, weights, dtype)
+    beside = str(modelfile) if modelfile.exists() else None
+    facts |= {"modelfile": beside, "warnings": remarks}
+    print_result(json, facts, line + f"; for Ollama: {beside}" * bool(beside))
+
+
+def _written(file: Path, weights: Weights, dtype: str) -> tuple[dict[str, object], str]:
+    """Describes an exported file, for ``--json`` and in words."""
+    size_bytes = file.stat().st_size
+    facts = {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": size_bytes}
+    return facts, f"{file}: {_named(weights)}, {size(size_bytes)} in {dtype}"
 
 
 def _check_target(file: Path, suffix: str, force: bool) -> None:

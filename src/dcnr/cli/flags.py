@@ -22,7 +22,7 @@ PNODE = {one.metadata["name"] or one.name: one for one in fields(PNodeOptions) i
 
 def training_flags(*names: str) -> Callable[[Command], Command]:
     """Adds the named training options to a command, which gets their values as ``**options``."""
-    return _adding([*map(_training_flag, names)])
+    return adding([*map(_training_flag, names)])
 
 
 def pnode_flags(
@@ -34,7 +34,7 @@ def pnode_flags(
     for some flags, such as a help text.
     """
     names = (name for name, one in PNODE.items() if command in one.metadata["commands"])
-    return _adding([_pnode_flag(name, remembered, changes.get(name, {})) for name in names])
+    return adding([_pnode_flag(name, remembered, changes.get(name, {})) for name in names])
 
 
 def pnode_keywords(flags: Mapping[str, Any]) -> dict[str, Any]:
@@ -59,11 +59,11 @@ def headings(table: Mapping[str, str]) -> Callable[[Command], Command]:
         rest, grouped = dict(inspect.signature(command, eval_str=True).parameters), []
         for heading, names in table.items():
             declared = [name for name, one in TRAINING.items() if one.metadata["heading"] == heading and name in rest]
-            for parameter in map(rest.pop, (*names.split(), *declared)):
-                kind, flag = get_args(parameter.annotation)
+            for one in map(rest.pop, (*names.split(), *declared)):
+                kind, flag = get_args(one.annotation)
                 flag = copy(flag)  # Other commands may share it.
                 flag.rich_help_panel = heading
-                grouped.append(parameter.replace(annotation=Annotated[kind, flag]))
+                grouped.append(one.replace(annotation=Annotated[kind, flag]))
         return _with_parameters(command, [*grouped, *rest.values()])
 
     return decorate
@@ -74,7 +74,7 @@ def _training_flag(name: str) -> inspect.Parameter:
     kind = {"int": int, "float": float, "str": str, "bool": bool}[str(declared.type).removesuffix(" | None")]
     shown = f" Default: {declared.default}." if about["unset"] and declared.default else ""
     flag = typer.Option(spelled(name), help=about["help"] + shown, **about["flag"])
-    return _parameter(name, kind, None if about["unset"] else declared.default, flag)
+    return parameter(name, kind, None if about["unset"] else declared.default, flag)
 
 
 def _pnode_flag(name: str, remembered: bool, changes: Mapping[str, Any]) -> inspect.Parameter:
@@ -82,15 +82,16 @@ def _pnode_flag(name: str, remembered: bool, changes: Mapping[str, Any]) -> insp
     kind = str if declared.metadata["parse"] or declared.default is None else type(declared.default)
     default = shown.pop("default", None if kind is str else declared.default)
     negation = f"/{spelled(f'no_{name}')}" if remembered and kind is bool else ""
-    return _parameter(name, kind, None if remembered else default, typer.Option(spelled(name) + negation, **shown))
+    return parameter(name, kind, None if remembered else default, typer.Option(spelled(name) + negation, **shown))
 
 
-def _parameter(name: str, kind: Any, default: object, flag: object) -> inspect.Parameter:
+def parameter(name: str, kind: Any, default: object, flag: object) -> inspect.Parameter:
+    """The parameter of a command for the ``typer.Option`` ``flag``."""
     annotation = Annotated[kind | None if default is None else kind, flag]  # type: ignore[valid-type]
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
-def _adding(generated: list[inspect.Parameter]) -> Callable[[Command], Command]:
+def adding(generated: list[inspect.Parameter]) -> Callable[[Command], Command]:
     """Returns a decorator that replaces the ``**`` parameter of a command by ``generated``."""
 
     def decorate(command: Command) -> Command:

@@ -18,18 +18,19 @@ if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo
     from dcnr.session.release import ReleaseInfo
 
-_SAMPLING_HELP = {
+SAMPLING = {
     "temperature": "Sampling temperature; 0 = greedy decoding.",
     "top_p": "Sample from the most likely tokens with this total probability.",
     "top_k": "Sample from this many most likely tokens; 0 = all.",
     "min_p": "Leave out tokens with less than this share of the most likely one's probability.",
     "repetition_penalty": "Above 1, tokens that have occurred become less likely.",
 }
+"""The help of each sampling setting."""
 
 
 def sampling_option(name: str) -> Any:
     """Declares the flag of a sampling setting, with the range that the protocol allows."""
-    return typer.Option(min=RANGES[name].least, max=RANGES[name].most, help=_SAMPLING_HELP[name])
+    return typer.Option(min=RANGES[name].least, max=RANGES[name].most, help=SAMPLING[name])
 
 
 def generate(

@@ -16,15 +16,13 @@ from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
-from dcnr.cli.trust import DAYS, Operator
+from dcnr.cli.trust import DAY_S, DAYS, Operator
 from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 from dcnr.system.addresses import is_local, parse_listen
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import InviteInfo
-
-_DAY_S = 86400.0
 
 app = typer.Typer(invoke_without_command=True)
 
@@ -65,7 +63,7 @@ def invite(
     given = tuple(parse_listen(part.strip(), "--address") for part in address.split(",")) if address else ()
     with open_client(network) as net:
         operator = Operator(net) if trusted else None
-        created = net.invite(uses, days * _DAY_S)
+        created = net.invite(uses, days * DAY_S)
         try:
             if person:
                 net.tie_invite(person, created.invite)

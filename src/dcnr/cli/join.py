@@ -25,6 +25,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
 from dcnr.system.addresses import host_of, is_local, parse_listen
+from dcnr.system.home_lock import user_of
 from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
@@ -95,7 +96,6 @@ def join(
     from dcnr.roles.pnode import run_pnode
     from dcnr.system import settings
     from dcnr.system.home import community_of
-    from dcnr.system.home_lock import user_of
 
     folder = home or joined_home()
     if process := user_of(folder):
@@ -272,7 +272,6 @@ def pause(
     from dcnr.pnode.limits import rest_reason
     from dcnr.roles.limiter import conditions_of
     from dcnr.system import sensors, settings
-    from dcnr.system.home_lock import user_of
     from dcnr.system.totals import Totals
 
     folder = home or joined_home()
@@ -307,7 +306,6 @@ def leave(home: PNodeHomeOption = None) -> None:
     from dcnr.cli.service.lifecycle import remove_services_of
     from dcnr.roles.joining import leave as forget
     from dcnr.system.home_cleanup import clear
-    from dcnr.system.home_lock import user_of
     from dcnr.system.settings import PAUSED
 
     folder = home or joined_home()

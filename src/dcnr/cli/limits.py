@@ -14,6 +14,7 @@ from dcnr.cli.options import JsonOption, KeepAwakeOption, PNodeHomeOption
 from dcnr.cli.show.output import duration, moment, print_fields, print_json, say, size, warn
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
+from dcnr.system.home_lock import user_of
 from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
@@ -55,7 +56,6 @@ def limits(
     """
     given = locals()
     from dcnr.system import settings
-    from dcnr.system.home_lock import user_of
     from dcnr.system.totals import Totals
 
     folder = home or joined_home()

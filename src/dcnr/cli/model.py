@@ -92,8 +92,7 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
     if json:
         keys = ("network", "name", "parameters", "vnodes")
         models = {info.network: {key: getattr(info, key) for key in keys} for info in infos}
-        for facts in models.values():
-            print_json(facts)
+        print_json(*models.values())
         for entry in releases:
             print_json({**models.get(entry.release.network, {}), **release.release_facts(entry)})
         return
@@ -233,9 +232,7 @@ def types(
             raise UsageError("--markdown prints all types as Markdown and cannot be combined with TYPE or --json")
         say(as_markdown(kinds).rstrip("\n"))
     elif name is None and json:
-        print_json({"common_keys": common_data()})
-        for kind in kinds:
-            print_json(as_data(kind))
+        print_json({"common_keys": common_data()}, *map(as_data, kinds))
     elif name is None:
         print_table(
             ("type", "aliases", "input -> output", "purpose"),

@@ -236,8 +236,7 @@ def _credit(net: Client, export: Path | None, *, json: bool) -> None:
         export.write_text(json_module.dumps(content, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
         warn(f"wrote {export}")
     if json:
-        for one in ledger.credits:
-            print_json(asdict(one))
+        print_json(*map(asdict, ledger.credits))
         return
     if not ledger.credits:
         warn("Nothing has been credited yet: a PNode gets credit for steps that are settled, which takes a minute.")

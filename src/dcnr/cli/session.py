@@ -53,8 +53,7 @@ def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> No
         with_reason = [facts for facts in every if facts["reason"] not in ("", REQUESTED)]
         names = Names(net.nodes() if with_reason and not json else (), ids=Verbose.on)
     if json:
-        for facts in every:
-            print_json(facts)
+        print_json(*every)
         return
     print_table(
         ("session", "name", "state", "step", "loss", "model", "lr", "validation", "commit"),

@@ -20,6 +20,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import NetworkOption, SessionArgument
 from dcnr.cli.show.output import warn
 from dcnr.errors import SessionFailed, Unavailable
+from dcnr.runtime.durable import replace_whole
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -38,16 +39,13 @@ def export(
     network: NetworkOption = None,
 ) -> None:
     """Write the curves of a session as CSV. Each step so far is a row, with its loss, learning rate, tokens, metrics and validation."""
-    from dcnr.runtime.durable import replacing
-
     with open_client(network) as net:
         curves = read_curves(net, session)
     if output is None:
         sys.stdout.write(as_csv(curves))
         return
     try:
-        with replacing(output) as file:
-            file.write(as_csv(curves).encode())
+        replace_whole(output, as_csv(curves).encode())
     except OSError as error:
         raise Unavailable(f"--output: {output} cannot be written: {error.strerror or error}") from error
     warn(f"wrote {len(curves):,} step{'s' * (len(curves) != 1)} to {output}")

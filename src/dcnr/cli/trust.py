@@ -27,7 +27,7 @@ app = typer.Typer(help="Certify trusted PNodes, and check evidence of wrong resu
 DAYS = 30.0
 """Default validity of an operator's certificate, in days."""
 DAYS_MOST = 36500.0
-_DAY_S = 86400.0
+DAY_S = 86400.0
 _PREFIX_LEAST = 4
 """Minimum length of an id prefix; shorter ones are probably typos."""
 
@@ -66,7 +66,7 @@ class Operator:
             subject=subject,
             serial=1 + max(own, default=0),
             # The clock of this machine may be wrong.
-            until_unix_s=round(known.unix_s + days * _DAY_S) if days else 0,
+            until_unix_s=round(known.unix_s + days * DAY_S) if days else 0,
         )
         self._net.certify(sign(self._signer, CERTIFICATE, certificate.to_bytes()))
         return certificate.until_unix_s

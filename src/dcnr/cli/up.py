@@ -31,6 +31,7 @@ from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFrom
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, Unavailable, UsageError
+from dcnr.runtime.durable import sync_folder
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 from dcnr.system.state import state_folder
 
@@ -152,7 +153,6 @@ def up(
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
-    from dcnr.runtime.durable import sync_folder
     from dcnr.runtime.restarting import Restarter
     from dcnr.runtime.supervisor import LOOPBACK, LocalNetwork
 

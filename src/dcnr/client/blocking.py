@@ -12,7 +12,7 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
-from functools import wraps
+from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from dcnr.client.connect import AsyncClient
@@ -144,11 +144,10 @@ class Blocking(Generic[A]):
 def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Blocking[A], P], T]:
     """Wraps a coroutine method as a blocking method."""
 
-    @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._loop.run(method(self._wrapped, *args, **kwargs))
 
-    return _with_signature(call, method)
+    return _like(method, call)
 
 
 def iterates(
@@ -156,11 +155,10 @@ def iterates(
 ) -> Callable[Concatenate[Blocking[A], P], Generator[T]]:
     """Wraps an asynchronous generator method as a blocking generator."""
 
-    @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
         return self._loop.iterate(method(self._wrapped, *args, **kwargs))
 
-    return _with_signature(call, method)
+    return _like(method, call)
 
 
 def runs(
@@ -168,15 +166,15 @@ def runs(
 ) -> Callable[Concatenate[Blocking[A], P], Run]:
     """Wraps a coroutine method that returns an :class:`AsyncRun` as a blocking method that returns a :class:`Run`."""
 
-    @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Run:
         return Run(self._loop.run(method(self._wrapped, *args, **kwargs)), self._loop)
 
-    return _with_signature(call, method)
+    return _like(method, call)
 
 
-def _with_signature(call: T, method: Callable[..., object]) -> T:
-    """Gives ``call`` the signature of ``method`` with a blocking result type, for ``help``."""
+def _like(method: Callable[..., object], call: Callable[P, T]) -> Callable[P, T]:
+    """Gives ``call`` the name, the docstring and the signature of ``method`` with a blocking result type, for ``help``."""
+    update_wrapper(call, method)
     signature = inspect.signature(method)
     shown = signature.replace(return_annotation=str(signature.return_annotation).replace("Async", ""))
     call.__signature__ = shown  # type: ignore[attr-defined]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.client import community_data, numbering
 from dcnr.client.chat_examples import examples_in
+from dcnr.client.evaluation.results import EvalOptions, EvalResult
 from dcnr.client.fitting import DataFitter, as_names, is_files, prepare, upload
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import DataSource, Model, Progress, ReadOptions, Understood
@@ -33,7 +34,6 @@ from dcnr.session.recipe import Recipe
 from dcnr.session.record import check_name
 
 if TYPE_CHECKING:
-    from dcnr.client.evaluation.results import EvalResult
     from dcnr.client.forward import Outputs
 
 TOKENIZER = "bpe:4096"
@@ -304,39 +304,15 @@ class AsyncClient(PeopleRequests):
 
     # --- evaluation -----------------------------------------------------------------------------------------
 
-    async def evaluate(
-        self,
-        models: str | Sequence[str],
-        data: DataSource,
-        *,
-        columns: Wanted | None = None,
-        context: int = 0,
-        max_examples: int = 0,
-        max_pnodes: int = 0,
-        samples: int = 0,
-        on_progress: Progress | None = None,
-    ) -> list[EvalResult]:
+    @method_of(EvalOptions)
+    async def evaluate(self, options: EvalOptions) -> list[EvalResult]:
         """Compute the loss and exact-match rate of releases, sessions or ``SESSION@STEP``: one result each, in order.
-
-        ``data``: files with chat examples or plain text, or a list of dicts (see :meth:`add_data`, also for ``columns``), which each model
-        reads with its own tokenizer and chat template; or a stored dataset, of which the validation split is used. ``context``: tokens per
-        row of a text, by default as in training; longer chat examples are left out. ``max_examples``: only the first ones; 0 = all.
-        ``max_pnodes``: 0 = all PNodes with memory for a model in float32. ``samples``: number of chat examples for which answers are
-        generated too. ``on_progress`` is called with what is being done, the examples that are done, and all examples (0 = not known).
 
         Raises :class:`UnknownName`, :class:`InvalidData`, and :class:`NoCapacity` if no PNode has the memory.
         """
-        from dcnr.client.evaluation.evaluate import EvalOptions, evaluate
+        from dcnr.client.evaluation.evaluate import evaluate
 
-        options = EvalOptions(
-            columns=columns or {},
-            context=context,
-            max_examples=max_examples,
-            max_pnodes=max_pnodes,
-            samples=samples,
-            on_progress=on_progress,
-        )
-        return await evaluate(self, self._toolkit, [models] if isinstance(models, str) else models, data, options)
+        return await evaluate(self, self._toolkit, options)
 
     # --- forward --------------------------------------------------------------------------------------------
 

@@ -176,8 +176,6 @@ class Meter:
                     self._recent.append((time.monotonic(), event.rows or event.tokens))
             case e.Evaluated():
                 self.validation = event.loss
-            case _:
-                pass
 
     @property
     def per_s(self) -> float:

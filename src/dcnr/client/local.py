@@ -44,7 +44,7 @@ class LocalClient:
         try:
             self._client = Client(self._network.address, self._toolkit)
         except BaseException:
-            self._end()
+            self.stop()
             raise
         return self._client
 
@@ -53,18 +53,15 @@ class LocalClient:
         if self._client is not None:
             self._client.close()
             self._client = None
-        self._end()
+        self._network.stop()
+        if self._temporary is not None:
+            self._temporary.cleanup()
 
     def __enter__(self) -> Client:
         return self.start()
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-    def _end(self) -> None:
-        self._network.stop()
-        if self._temporary is not None:
-            self._temporary.cleanup()
 
     def _tell(self, child: Child) -> None:
         """Show which processes are being started."""

@@ -15,7 +15,7 @@ from dcnr.client.requests import ENDED_STATES, Requests
 from dcnr.client.validation import Validation
 from dcnr.client.weights import AsyncWeights
 from dcnr.errors import NotFound, ProtocolError, Refused, SessionFailed, Unavailable, UnknownName, UsageError
-from dcnr.ids import SessionId, VNodeId
+from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.metrics import is_entropy, perplexity
@@ -226,19 +226,16 @@ class AsyncRun:
         if not commits:
             what = "no checkpoint yet" if step is None else f"no checkpoint of step {step}"
             raise NotFound(f"session {self.id} has {what}")
-        commit = commits[-1]
-        data = await self._client.data.get_dataset_object(manifest_key(files.session, commit.manifest), files.token)
-        return CheckpointManifest.from_bytes(data, commit.manifest)
+        return await self._manifest(files, commits[-1].manifest)
 
     async def initial(self, files: SessionFiles) -> CheckpointManifest | None:
         """The manifest of the session's initial weights; ``None`` if they follow from its seed."""
         init = Record.from_bytes(files.record).init
-        if init is None:
-            return None
-        key = manifest_key(files.session, init.manifest)
-        return CheckpointManifest.from_bytes(
-            await self._client.data.get_dataset_object(key, files.token), init.manifest
-        )
+        return None if init is None else await self._manifest(files, init.manifest)
+
+    async def _manifest(self, files: SessionFiles, sha256: Sha256) -> CheckpointManifest:
+        data = await self._client.data.get_dataset_object(manifest_key(files.session, sha256), files.token)
+        return CheckpointManifest.from_bytes(data, sha256)
 
     async def state_object(self, files: SessionFiles, manifest: CheckpointManifest, vnode: VNodeId) -> bytes:
         """A VNode's state object (safetensors). Raises :class:`CorruptObject` if its hash is wrong."""

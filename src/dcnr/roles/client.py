@@ -327,14 +327,11 @@ TOOLKIT = Toolkit(
 )
 
 
-def _toolkit(data_from: Sequence[str]) -> Toolkit:
-    return replace(TOOLKIT, prepare=partial(_prepare, data_from=data_from)) if data_from else TOOLKIT
-
-
-def _resolve_address(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
+def _resolve_address(address: str, data_from: Sequence[str]) -> tuple[str, Toolkit]:
     """Returns the orchestrators' addresses, and the toolkit, which in a community authenticates with the user's key."""
     from dcnr.system.state import client_key, joined_home
 
+    toolkit = replace(TOOLKIT, prepare=partial(_prepare, data_from=data_from))
     invite = parse_invite(address) if is_invite(address) else _joined(address, joined_home())
     if invite is None:
         return address, toolkit
@@ -365,12 +362,12 @@ def connect(address: str, *, data_from: Sequence[str] = ()) -> Client:
 
     ``data_from``: hosts with private addresses from which data may be read, as ``HOST`` or ``HOST:PORT``.
     """
-    return Client(*_resolve_address(address, _toolkit(data_from)))
+    return Client(*_resolve_address(address, data_from))
 
 
 def connect_async(address: str, *, data_from: Sequence[str] = ()) -> AsyncClient:
     """``dcnr.AsyncClient``: the asynchronous form of :func:`connect`; call it inside a running loop."""
-    return AsyncClient(*_resolve_address(address, _toolkit(data_from)))
+    return AsyncClient(*_resolve_address(address, data_from))
 
 
 def local(

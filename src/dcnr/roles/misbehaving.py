@@ -15,11 +15,10 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.inference.processes import ServingProcesses
-from dcnr.machine import TensorRef
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
 from dcnr.pnode.data_parallel.tasks import Microbatch
-from dcnr.protocol.messages import Ask, ListNodes, NodeList, RowsRef
+from dcnr.protocol.messages import Ask, ListNodes, NodeList
 from dcnr.runtime.ports import Content, Executor, ObjectTransfer, TensorTable
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
@@ -116,16 +115,8 @@ class Mislabelling:
     def __init__(self, honest: ObjectTransfer) -> None:
         self._honest = honest
 
-    async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
-        return await self._honest.rows(peer, ref)
-
-    async def get_object(
-        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
-    ) -> bytes:
-        return await self._honest.get_object(peer, session, sha256, token, address)
-
-    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
-        return await self._honest.get_dataset_object(key, token, peer)
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._honest, name)
 
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""

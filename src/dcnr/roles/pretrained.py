@@ -78,7 +78,7 @@ def save_pretrained(
     if weights.lora is not None and not merge:
         write_adapter(Path(folder), weights.definition, weights.read_adapter, **details)
         return "float32"
-    with _reading(weights, on_progress) as read:
+    with reading(weights, on_progress) as read:
         return write_pretrained(Path(folder), weights.definition, read, **details)
 
 
@@ -101,7 +101,7 @@ def save_gguf(
     # llama.cpp changes the tokenizer of every model whose name contains "phi3".
     about = {"general.name": re.sub("(?i)(?<=phi)-?(?=3)", " ", weights.name), "general.license": weights.licence}
     remarks, directives = [*model.remarks, *text.remarks], text.modelfile(file.name)
-    with ExitStack() as files, _reading(weights, on_progress) as read:
+    with ExitStack() as files, reading(weights, on_progress) as read:
         if directives is not None:
             beside = files.enter_context(replacing(modelfile, durable=True))
             beside.write(directives.encode())
@@ -115,7 +115,7 @@ def save_gguf(
 
 
 @contextmanager
-def _reading(weights: Weights, on_progress: Progress | None) -> Iterator[Callable[[VNodeId], dict[str, np.ndarray]]]:
+def reading(weights: Weights, on_progress: Progress | None) -> Iterator[Callable[[VNodeId], dict[str, np.ndarray]]]:
     """Yields a function that reads the parameters of a VNode for an export, and reports the progress."""
     sizes = {vnode: info.parameter_bytes for vnode, info in analyse(weights.definition).vnodes.items()}
     done, total = 0, sum(sizes.values())

@@ -32,17 +32,12 @@ def open_envelope(data: bytes) -> OpenedEnvelope:
 
 def seal(payload: bytes, *signers: Signer) -> bytes:
     """Sign a charter's ``payload`` with these keys, and return the bytes of its DSSE envelope."""
-    envelope = Envelope(payload, PAYLOAD_TYPE, {})
-    for signer in signers:
-        envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
-    return _to_bytes(envelope)
+    return _signed(Envelope(payload, PAYLOAD_TYPE, {}), *signers)
 
 
 def add_signature(data: bytes, signer: Signer) -> bytes:
     """Returns the envelope with this signer's signature added. Raises :class:`ProtocolError`."""
-    envelope = _read(data)
-    envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
-    return _to_bytes(envelope)
+    return _signed(_read(data), signer)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,8 +94,10 @@ def from_file(data: bytes) -> tuple[bytes, ...]:
         raise ProtocolError(f"this is not a charter file, as `dcnr charter new` writes it: {error}") from error
 
 
-def _signature(envelope: Envelope, signer: Signer) -> Signature:
-    return Signature(signer.key.hex(), signer.sign(envelope.pae()).hex())
+def _signed(envelope: Envelope, *signers: Signer) -> bytes:
+    for signer in signers:
+        envelope.signatures[signer.key.hex()] = Signature(signer.key.hex(), signer.sign(envelope.pae()).hex())
+    return _to_bytes(envelope)
 
 
 def _read(data: bytes) -> Envelope:

@@ -106,11 +106,12 @@ class HomeFolder:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = lock_home(path / "lock")
             remove_leftovers(path)  # First, because they may have filled the disk.
-            known = self._read_text("peer_id")
+            saved = _contents(path / "peer_id")
+            known = None if saved is None else saved.decode().strip()
             if known is None or not (path / "key").exists():
                 known = self._create_identity(known)
             self.peer = PeerId(known)
-            boot = int(self._read_text("boot") or "0") + 1
+            boot = int((_contents(path / "boot") or b"").decode().strip() or "0") + 1
             self.persist_own("boot", str(boot).encode())
         except (OSError, ValueError) as error:
             raise Unavailable(f"home folder {path} cannot be used: {error}") from error
@@ -163,10 +164,7 @@ class HomeFolder:
         self._unwritable = False
 
     def load(self, key: str) -> bytes | None:
-        try:
-            return (self.path / self._checked(key)).read_bytes()
-        except FileNotFoundError:
-            return None
+        return _contents(self.path / self._checked(key))
 
     def keep_snapshot(self, session: SessionId, sha256: Sha256, data: Content) -> None:
         """Write a VNode's snapshot to the home folder, without fsync: readers check the hash, and the store or a peer has it too."""
@@ -287,11 +285,8 @@ class HomeFolder:
     @staticmethod
     def _read(folder: Path, sha256: Sha256) -> bytes | None:
         path = _object(folder, sha256)
-        try:
-            data = path.read_bytes()
-        except FileNotFoundError:
-            return None
-        if hashlib.sha256(data).hexdigest() != sha256:
+        data = _contents(path)
+        if data is not None and hashlib.sha256(data).hexdigest() != sha256:
             path.unlink(missing_ok=True)
             return None
         return data
@@ -306,12 +301,6 @@ class HomeFolder:
         if _safe_name(key) in OWN_NAMES:
             raise ValueError(f"{key!r} is a reserved name in the home")
         return key
-
-    def _read_text(self, key: str) -> str | None:
-        try:
-            return (self.path / key).read_text().strip()
-        except FileNotFoundError:
-            return None
 
 
 class HomeObjects:
@@ -341,11 +330,16 @@ def community_of(home: Path) -> SavedCommunity | None:
     """Returns the community that the home's PNode has joined, if any. Raises :class:`~dcnr.errors.ProtocolError` for a damaged file."""
     from dcnr.membership.community import COMMUNITY, recall
 
+    data = _contents(home / COMMUNITY)
+    return None if data is None else recall(data)
+
+
+def _contents(file: Path) -> bytes | None:
+    """Reads a file; ``None`` = it does not exist."""
     try:
-        data = (home / COMMUNITY).read_bytes()
+        return file.read_bytes()
     except FileNotFoundError:
         return None
-    return recall(data)
 
 
 def _object(folder: Path, sha256: str) -> Path:

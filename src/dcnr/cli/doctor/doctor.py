@@ -22,6 +22,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.roles.pnode_options import REACHABILITY
+from dcnr.system.home_lock import user_of
 from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
@@ -45,9 +46,7 @@ class Check:
 
 
 def check_python() -> Check:
-    version = ".".join(str(part) for part in sys.version_info[:3])
-    old = sys.version_info < (3, 11)
-    return Check(name="python", found=version, fix="install Python 3.11 or newer" if old else "", fatal=old)
+    return Check(name="python", found=".".join(map(str, sys.version_info[:3])))
 
 
 def check_torch() -> Check:
@@ -211,7 +210,6 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
 def check_reachability(given: Path | None = None) -> Iterator[Check]:
     """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
     from dcnr.membership.reachability import UNREACHABLE
-    from dcnr.system.home_lock import user_of
 
     for home in _homes(given):
         try:

@@ -69,9 +69,10 @@ def say_generated(text: str) -> None:
     sys.stdout.flush()
 
 
-def print_json(value: Any) -> None:
-    """Prints one JSON document on one line, so that several calls make JSON lines."""
-    say(json.dumps(value, ensure_ascii=False, separators=(", ", ": ")))
+def print_json(*values: Any) -> None:
+    """Prints each value as a JSON document on one line: several make JSON lines."""
+    for value in values:
+        say(json.dumps(value, ensure_ascii=False, separators=(", ", ": ")))
 
 
 def print_result(json: bool, value: Any, line: str) -> None:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 
 from dcnr.client import numbering
 from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.evaluation.examples import EvalData, read_data
-from dcnr.client.evaluation.results import EvalResult, EvalSample
+from dcnr.client.evaluation.results import EvalOptions, EvalResult, EvalSample
 from dcnr.client.evaluation.samples import generate_samples
 from dcnr.client.evaluation.scoring import score, wait_for_replicas
 from dcnr.client.inference import Answers
-from dcnr.client.ports import DataSource, Progress, Toolkit
+from dcnr.client.ports import Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.run import AsyncRun
 from dcnr.errors import InvalidData, NotFound, NotInThisVersion, UnknownName, UsageError
@@ -26,28 +26,10 @@ from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.positions import declared_length
 from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.columns import Wanted
 from dcnr.session.numbering import Learned
 from dcnr.session.record import Record
 
 _EXPONENT_MOST = math.log(sys.float_info.max)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EvalOptions:
-    """The options of :meth:`dcnr.client.connect.AsyncClient.evaluate`, which describes them."""
-
-    columns: Wanted
-    context: int
-    max_examples: int
-    max_pnodes: int
-    samples: int
-    on_progress: Progress | None
-
-    def __post_init__(self) -> None:
-        for name in ("context", "max_examples", "max_pnodes", "samples"):
-            if type(value := getattr(self, name)) is not int or value < 0:
-                raise UsageError(f"{name}: found {value!r}, expected an integer of at least 0", argument=name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,10 +45,9 @@ class _Target:
     step: int = 0
 
 
-async def evaluate(
-    client: Requests, toolkit: Toolkit, names: Sequence[str], data: DataSource, options: EvalOptions
-) -> list[EvalResult]:
+async def evaluate(client: Requests, toolkit: Toolkit, options: EvalOptions) -> list[EvalResult]:
     """Evaluates each named model. All names and the data are checked before the first model is loaded."""
+    names = [options.models] if isinstance(options.models, str) else options.models
     if not names:
         raise UsageError("models: expected at least one release or session", argument="models")
     targets = [await _find(client, name) for name in names]
@@ -78,7 +59,7 @@ async def evaluate(
             if options.on_progress is not None:
                 options.on_progress(f"reading the data for {target.name}", 0, 0)
             read[_reading(target.model)] = await read_data(
-                client, toolkit, data, target.model, columns=options.columns, row_length=row_length
+                client, toolkit, options.data, target.model, columns=options.columns or {}, row_length=row_length
             )
     return [await _evaluate(client, target, read[_reading(target.model)], options) for target in targets]
 

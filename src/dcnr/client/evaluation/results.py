@@ -1,8 +1,36 @@
-"""The results of :meth:`dcnr.client.connect.AsyncClient.evaluate`."""
+"""The arguments and results of :meth:`dcnr.client.connect.AsyncClient.evaluate`."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from dcnr.client.ports import DataSource, Progress
+from dcnr.errors import UsageError
+from dcnr.session.columns import Wanted
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EvalOptions:
+    """``data``: files with chat examples or plain text, or a list of dicts (see :meth:`add_data`, also for ``columns``), which each model
+    reads with its own tokenizer and chat template; or a stored dataset, of which the validation split is used. ``context``: tokens per
+    row of a text, by default as in training; longer chat examples are left out. ``max_examples``: only the first ones; 0 = all.
+    ``max_pnodes``: 0 = all PNodes with memory for a model in float32. ``samples``: number of chat examples for which answers are
+    generated too. ``on_progress`` is called with what is being done, the examples that are done, and all examples (0 = not known)."""
+
+    models: str | Sequence[str] = field(kw_only=False)
+    data: DataSource = field(kw_only=False)
+    columns: Wanted | None = None
+    context: int = 0
+    max_examples: int = 0
+    max_pnodes: int = 0
+    samples: int = 0
+    on_progress: Progress | None = None
+
+    def __post_init__(self) -> None:
+        for name in ("context", "max_examples", "max_pnodes", "samples"):
+            if type(value := getattr(self, name)) is not int or value < 0:
+                raise UsageError(f"{name}: found {value!r}, expected an integer of at least 0", argument=name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

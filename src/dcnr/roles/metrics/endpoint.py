@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import GaugeMetricFamily
@@ -35,8 +36,8 @@ class MetricsEndpoint:
         process = ProcessCollector(registry=None)
 
         async def scrape(request: Request) -> Response:
-            families = _Collected((*await collect(), *process.collect()))
-            return Response(generate_latest(families), media_type=CONTENT_TYPE_LATEST)
+            families = *await collect(), *process.collect()
+            return Response(generate_latest(SimpleNamespace(collect=lambda: families)), media_type=CONTENT_TYPE_LATEST)
 
         access = Access(keys=self.keys, hosts=None if self.keys else frozenset())
         server = server_of(guarded_app([Route("/metrics", scrape)], access, LIMITS)[0])
@@ -51,16 +52,6 @@ class MetricsEndpoint:
         """Serves as :meth:`serving` does, until the task is canceled."""
         async with self.serving(collect):
             await asyncio.Event().wait()
-
-
-@dataclass(frozen=True, slots=True)
-class _Collected:
-    """Metrics in the form of a Prometheus collector."""
-
-    families: Iterable[Metric]
-
-    def collect(self) -> Iterable[Metric]:
-        return self.families
 
 
 def by_state(name: str, description: str, known: Iterable[str], states: Iterable[str]) -> Metric:
