@@ -6,7 +6,7 @@ from dcnr.roles.orchestrator import run_orchestrator as run_orchestrator
 from dcnr.roles.pnode import run_pnode as run_pnode
 from dcnr.roles.pnode_options import REACHABILITY as REACHABILITY
 from dcnr.roles.process import open_sources as open_sources
+from dcnr.roles.state import client_key as client_key
+from dcnr.roles.state import joined_home as joined_home
+from dcnr.roles.state import state_folder as state_folder
 from dcnr.system.settings import PAUSED as PAUSED
-from dcnr.system.state import client_key as client_key
-from dcnr.system.state import joined_home as joined_home
-from dcnr.system.state import state_folder as state_folder

@@ -19,8 +19,8 @@ from dcnr.cli.main import app
 from dcnr.errors import Unreachable
 from dcnr.membership.community import COMMUNITY
 from dcnr.membership.invite import Invite
+from dcnr.roles.state import joined_home
 from dcnr.system.settings import PAUSED
-from dcnr.system.state import joined_home
 from tests.transport.community import ORCHESTRATOR, Member
 
 ID = "c" * 64

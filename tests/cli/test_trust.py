@@ -19,9 +19,9 @@ from dcnr.errors import UnknownName
 from dcnr.ids import PeerId
 from dcnr.membership.identity import is_signed
 from dcnr.protocol import messages as m
+from dcnr.roles.state import client_key
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.system.charter_files import open_envelope, seal
-from dcnr.system.state import client_key
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, Certificates, read_certificate
 from dcnr.trust.verdict import GONE, NOBODY, UNTRUSTED

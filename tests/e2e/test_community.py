@@ -19,12 +19,12 @@ from dcnr.errors import Refused
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.invite import Invite
 from dcnr.oracle import Trainer
+from dcnr.roles.state import client_key, joined_home
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import Child
 from dcnr.session.record import Record
 from dcnr.system.charter_files import seal, to_file
 from dcnr.system.home import HomeFolder, community_of
-from dcnr.system.state import client_key, joined_home
 from dcnr.trust.charter import Charter
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until

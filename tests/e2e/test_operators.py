@@ -8,9 +8,9 @@ import psutil
 import pytest
 
 import dcnr
+from dcnr.roles.state import client_key
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.system.state import client_key
 
 
 def test_the_founder_certifies_the_invite_of_the_pnodes_and_somebody_else_starts_the_network_without(

@@ -23,9 +23,9 @@ from dcnr.cli.show.output import print_json, say, warn
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
+from dcnr.roles.state import state_folder
 from dcnr.runtime.durable import replace_durably
 from dcnr.system.addresses import parse_names
-from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft

@@ -17,7 +17,7 @@ from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
-from dcnr.system.state import state_folder
+from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import ChatSettings, Conversation

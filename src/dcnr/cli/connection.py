@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.roles.state import joined_home, state_folder
 from dcnr.runtime.durable import lock, replace_whole
 from dcnr.system.addresses import parse_hosts
-from dcnr.system.state import joined_home, state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -19,8 +19,8 @@ from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.roles.state import state_folder
 from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
-from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     import ssl

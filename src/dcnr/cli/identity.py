@@ -10,7 +10,7 @@ import typer
 
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
-from dcnr.system.state import client_key
+from dcnr.roles.state import client_key
 
 if TYPE_CHECKING:
     from dcnr.runtime.keys import PrivateKey

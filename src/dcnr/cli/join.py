@@ -24,9 +24,9 @@ from dcnr.cli.show.output import say
 from dcnr.config import LIMITS
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.roles.state import joined_home
 from dcnr.system.addresses import host_of, is_local, parse_listen
 from dcnr.system.home_lock import user_of
-from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
     from dcnr.roles.volunteer import DashboardOptions

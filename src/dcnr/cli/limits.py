@@ -14,8 +14,8 @@ from dcnr.cli.options import JsonOption, KeepAwakeOption, PNodeHomeOption
 from dcnr.cli.show.output import duration, moment, print_fields, print_json, say, size, warn
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
+from dcnr.roles.state import joined_home
 from dcnr.system.home_lock import user_of
-from dcnr.system.state import joined_home
 
 if TYPE_CHECKING:
     from dcnr.pnode.limits import VolunteerLimits

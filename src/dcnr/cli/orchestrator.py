@@ -12,8 +12,8 @@ from dcnr.cli.flags import headings
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
 from dcnr.cli.options import ORCHESTRATOR, InsecureOption, MirrorOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.errors import NotInThisVersion, UsageError
+from dcnr.roles.state import state_folder
 from dcnr.system.addresses import parse_hosts, parse_listen
-from dcnr.system.state import state_folder
 
 
 @headings(

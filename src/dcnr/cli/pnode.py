@@ -16,8 +16,8 @@ from dcnr.cli.parsing import parse_group, typed_invite
 from dcnr.cli.show.output import say
 from dcnr.errors import UsageError
 from dcnr.membership.invite import is_invite
+from dcnr.roles.state import state_folder
 from dcnr.system.addresses import parse_listen, parse_names, parse_ports
-from dcnr.system.state import state_folder
 
 
 @headings(

@@ -22,8 +22,8 @@ from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
+from dcnr.roles.state import state_folder
 from dcnr.system.addresses import parse_listen
-from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -14,7 +14,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
-from dcnr.system.state import state_folder
+from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.runtime.ports import Store

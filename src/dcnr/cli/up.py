@@ -31,9 +31,9 @@ from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFrom
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, Unavailable, UsageError
+from dcnr.roles.state import state_folder
 from dcnr.runtime.durable import sync_folder
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
-from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.runtime.supervisor import Child

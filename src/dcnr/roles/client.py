@@ -70,7 +70,7 @@ class NumpyDataClient(DataClient):
         channels = self._routed
         if self._security is None and (community := (await self._status()).community):
             from dcnr.roles.joining import client_security
-            from dcnr.system.state import client_key, joined_home
+            from dcnr.roles.state import client_key, joined_home
 
             invite = Invite(community=community, addresses=(self._orchestrator,))
             channels = client_security(invite, client_key(), joined_home())
@@ -329,7 +329,7 @@ TOOLKIT = Toolkit(
 
 def _resolve_address(address: str, data_from: Sequence[str]) -> tuple[str, Toolkit]:
     """Returns the orchestrators' addresses, and the toolkit, which in a community authenticates with the user's key."""
-    from dcnr.system.state import client_key, joined_home
+    from dcnr.roles.state import client_key, joined_home
 
     toolkit = replace(TOOLKIT, prepare=partial(_prepare, data_from=data_from))
     invite = parse_invite(address) if is_invite(address) else _joined(address, joined_home())

@@ -27,9 +27,9 @@ from dcnr.roles.process import (
     stop_on_signals,
     supervised,
 )
+from dcnr.roles.state import client_key
 from dcnr.runtime.keywords import function_of
 from dcnr.system.addresses import is_local
-from dcnr.system.state import client_key
 
 if TYPE_CHECKING:
     from dcnr.roles.metrics.endpoint import MetricsEndpoint

@@ -22,8 +22,8 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.roles.pnode_options import REACHABILITY
+from dcnr.roles.state import state_folder
 from dcnr.system.home_lock import user_of
-from dcnr.system.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.errors import UsageError
+from dcnr.roles.state import state_folder
 from dcnr.runtime.durable import replacing
-from dcnr.system.state import state_folder
 
 HOMES = {"join": "joined", "pnode": "pnode", "orchestrator": "orchestrator", "gateway": "gateway", "up": "up"}
 """The commands that can be services, each with the name of its default home in the state folder."""
