@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
+from dcnr.cli.flags import PNODE, headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
@@ -109,7 +109,7 @@ def join(
     if group and (lan or invite):
         raise UsageError("a group machine only speaks to its leader, which joins the community: use --group alone")
     low_priority, lead = flags.pop("low_priority"), flags.pop("lead")
-    given = flags | {
+    given = {name: flags[name] for name in PNODE if name in flags} | {  # They are saved and shown in this order.
         "http": http,
         "keep_awake": keep_awake,
         "no_low_priority": None if low_priority is None else not low_priority,
