@@ -4,6 +4,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -11,13 +12,16 @@ from hypothesis import strategies as st
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
+from dcnr.machine import Handle, TensorRef
 from dcnr.membership.identity import peer_of, sign
+from dcnr.pnode.audit.receipts import Receipts
 from dcnr.protocol.base import Signed
 from dcnr.protocol.frames import Direction
+from dcnr.protocol.messages import CostTargets
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.draws import Draw, commitment
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
-from dcnr.trust.receipts import RECEIPT, Bookkeeper, StepReceipt
+from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.verdict import FAILED, PASSED, WITHHELD, AuditorOutcome, verdict
 
 KEY = PrivateKey(bytes(range(32)))
@@ -31,36 +35,39 @@ def sha(text: str) -> Sha256:
     return Sha256(hashlib.sha256(text.encode()).hexdigest())
 
 
-def bookkeeper() -> Bookkeeper:
-    return Bookkeeper(
-        session=SESSION,
-        peer=ME,
-        incarnation=START,
-        instance=Instance(2),
-        base_step=4,
-        parts=2,
-        updated=frozenset({VNodeId("a")}),
-        audit=SessionId(""),
-        numeric_class="class",
-        record=sha("record"),
-        given={VNodeId("a"): sha("state 4"), VNodeId("frozen"): Sha256("")},
-    )
+def recorder(states, microbatches: int, base_step: int):
+    """The receipts of a host with one segment, and a function that returns what it has signed so far."""
+    host = SimpleNamespace(
+        session=SESSION, stored_in=SESSION, me=ME, owner="owner", incarnation=START, instance=Instance(2), segments=[0],
+        numeric_class="class", temporary=True, out=[], recipe=SimpleNamespace(microbatches=microbatches),
+        tickets=SimpleNamespace(base_step=base_step, record=b"record"),
+        states={v: SimpleNamespace(updates=bool(given), ref=SimpleNamespace(sha256=given)) for v, given in states.items()},
+    )  # fmt: skip
+    receipts = Receipts(host, lambda purpose, body: sign(KEY, purpose, body))
+    return receipts, lambda: [StepReceipt.from_bytes(effect.message.receipt.body) for effect in host.out]
+
+
+def tensor(text: str) -> TensorRef:
+    return TensorRef(handle=Handle(1), shape=(1,), dtype="float32", digest=sha(text))
 
 
 def claims(steps: int = 3, weights: str = "") -> list[StepReceipt]:
     """Of two microbatches each."""
-    books, found = bookkeeper(), []
+    receipts, found = recorder({"a": sha("state 4"), "frozen": ""}, microbatches=2, base_step=4)
     for step in range(5, 5 + steps):
         for microbatch in (1, 0):
-            books.opened(step, microbatch, {"x": sha(f"rows {step} {microbatch}")}, {VNodeId("cost"): 8})
-            books.received(FORWARD, step, microbatch, sha(f"in {step} {microbatch}"))
-            books.sent(BACKWARD, step, microbatch, sha(f"out {step} {microbatch}"))
-            books.closed(step)
-        assert not books.complete()
-        books.loaded(VNodeId("frozen"), sha("frozen"))
-        books.updated(step, 0.5, [(VNodeId("a"), sha(f"state {step}{weights}"))])
-        found += books.complete()
-    return found
+            opened = SimpleNamespace(
+                step=step, microbatch=microbatch, valid_targets=[CostTargets(vnode="cost", count=8)]
+            )
+            receipts.opened(opened, {"x": tensor(f"rows {step} {microbatch}")})
+            receipts.received(FORWARD, step, microbatch, tensor(f"in {step} {microbatch}"))
+            receipts.sent(BACKWARD, step, microbatch, tensor(f"out {step} {microbatch}"))
+            receipts.closed(step)
+        receipts.sign_complete()
+        assert len(found()) == step - 5
+        receipts.loaded(VNodeId("frozen"), sha("frozen"))
+        receipts.updated(step, 0.5, [(VNodeId("a"), sha(f"state {step}{weights}"))], ())
+    return found()
 
 
 def signed(found: Sequence[StepReceipt], key: PrivateKey = KEY) -> tuple[Signed, ...]:
@@ -86,14 +93,13 @@ def test_an_account_has_everything_that_entered_and_left_in_the_order_of_microba
 
 
 def test_steps_that_end_early_wait_for_those_before_them() -> None:
-    books = Bookkeeper(
-        session=SESSION, peer=ME, incarnation=START, instance=Instance(2), base_step=0, parts=1, updated=frozenset(),
-        audit=SessionId(""), numeric_class="class", record=sha("record"), given={},
-    )  # fmt: skip
-    books.closed(2)
-    assert not books.complete()
-    books.closed(1)
-    assert [claim.step for claim in books.complete()] == [1, 2]
+    receipts, found = recorder({}, microbatches=1, base_step=0)
+    receipts.closed(2)
+    receipts.sign_complete()
+    assert not found()
+    receipts.closed(1)
+    receipts.sign_complete()
+    assert [claim.step for claim in found()] == [1, 2]
 
 
 @given(st.binary(max_size=300))

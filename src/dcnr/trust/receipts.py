@@ -1,7 +1,7 @@
 """Receipts of pipeline-parallel training: a PNode's signed claim about each step that it has computed.
 
 A claim names all inputs and outputs of the PNode in the step, mostly by hash: the examples and tensors received, the tensors sent, and
-the states after the step. Accounts form a hash chain, so one signature covers all earlier steps. A tensor sent between two PNodes is in the
+the states after the step. Receipts form a hash chain, so one signature covers all earlier steps. A tensor sent between two PNodes is in the
 claims of both. So anybody who has these data can recompute the step without trusting a claim about the PNode's inputs.
 """
 
@@ -10,8 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass, field
-from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
@@ -25,8 +24,7 @@ RECEIPT = "receipt"
 STORED = "stored state"
 """Signature purpose (domain separator) of a :class:`StoredStateClaim`."""
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
+
 DirectedEdge = tuple[int, Direction]
 """Edge of the model with a direction: forward for activations, backward for gradients."""
 
@@ -177,128 +175,3 @@ def _mapped(value: Iterable[Any]) -> dict[DirectedEdge, tuple[Sha256, ...]]:
         (int(edge), Direction(direction)): tuple(Sha256(str(sha256)) for sha256 in sha256s)
         for edge, direction, sha256s in value
     }
-
-
-@dataclass(slots=True, kw_only=True)
-class _PendingReceipt:
-    closed: int = 0
-    """Number of (segment, microbatch) pairs whose last task has ended."""
-    grad_scale: float = 1.0
-    states: dict[VNodeId, Sha256] = field(default_factory=dict)
-    received: dict[DirectedEdge, dict[int, Sha256]] = field(default_factory=dict)
-    sent: dict[DirectedEdge, dict[int, Sha256]] = field(default_factory=dict)
-    rows: dict[str, dict[int, Sha256]] = field(default_factory=dict)
-    valid_targets: dict[VNodeId, int] = field(default_factory=dict)
-    squares: dict[VNodeId, float] = field(default_factory=dict)
-    losses: dict[VNodeId, dict[int, str]] = field(default_factory=dict)
-    not_finite: set[VNodeId] = field(default_factory=set)
-
-
-class Bookkeeper:
-    """Records a host's inputs and results, and builds the body of each step's receipt once the step is complete on that host."""
-
-    def __init__(
-        self,
-        *,
-        session: SessionId,
-        peer: PeerId,
-        incarnation: Incarnation,
-        instance: Instance,
-        base_step: int,
-        parts: int,
-        updated: frozenset[VNodeId],
-        audit: SessionId,
-        numeric_class: str,
-        record: Sha256,
-        given: Mapping[VNodeId, Sha256],
-    ) -> None:
-        """Starts recording after ``base_step``. ``parts``: segments times microbatches of a step. ``updated``: VNodes that every step
-        updates. ``audit``: empty unless recomputing for an audit. ``given``: state hashes in the ticket."""
-        self._claim = partial(StepReceipt, session=session, peer=peer, incarnation=incarnation, instance=instance)
-        self._audit = audit
-        self._numeric_class = numeric_class
-        self._record = record
-        self._given = given
-        self._constant: dict[VNodeId, Sha256] = {}
-        self._parts = parts
-        self._updated = updated
-        self._next = base_step + 1
-        self._previous = Sha256("")
-        self._steps: dict[int, _PendingReceipt] = {}
-
-    def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
-        """Records the state hash of a VNode that is never updated."""
-        self._constant[vnode] = sha256
-
-    def received(self, directed_edge: DirectedEdge, step: int, microbatch: int, sha256: Sha256) -> None:
-        self._of(step).received.setdefault(directed_edge, {})[microbatch] = sha256
-
-    def sent(self, directed_edge: DirectedEdge, step: int, microbatch: int, sha256: Sha256) -> None:
-        self._of(step).sent.setdefault(directed_edge, {})[microbatch] = sha256
-
-    def opened(
-        self, step: int, microbatch: int, rows: Mapping[str, Sha256], valid_targets: Mapping[VNodeId, int]
-    ) -> None:
-        pending = self._of(step)
-        pending.valid_targets.update(valid_targets)
-        for column, sha256 in rows.items():
-            pending.rows.setdefault(column, {})[microbatch] = sha256
-
-    def closed(self, step: int) -> None:
-        """Records that a segment has finished its last task for a microbatch."""
-        self._of(step).closed += 1
-
-    def loss(self, step: int, microbatch: int, cost: VNodeId, loss: float) -> None:
-        self._of(step).losses.setdefault(cost, {})[microbatch] = loss.hex()
-
-    def summarized(self, step: int, squares: Mapping[VNodeId, float], not_finite: Iterable[VNodeId]) -> None:
-        pending = self._of(step)
-        pending.squares.update(squares)
-        pending.not_finite.update(not_finite)
-
-    def updated(
-        self, step: int, grad_scale: float, states: Iterable[tuple[VNodeId, Sha256]], not_finite: Iterable[VNodeId] = ()
-    ) -> None:
-        pending = self._of(step)
-        pending.grad_scale = grad_scale
-        pending.states.update(states)
-        pending.not_finite.update(not_finite)
-
-    def complete(self) -> list[StepReceipt]:
-        """Returns the receipt bodies of the steps that the host has completed since the last call, in order."""
-        made = []
-        while (step := self._steps.get(self._next)) is not None:
-            if step.closed < self._parts or step.states.keys() != self._updated:
-                break
-            claim = self._claim(
-                step=self._next,
-                grad_scale=step.grad_scale,
-                states=step.states,
-                received=_ordered(step.received),
-                sent=_ordered(step.sent),
-                previous=self._previous,
-                audit=self._audit,
-                numeric_class=self._numeric_class,
-                record=self._record,
-                given=self._given,
-                rows=_ordered(step.rows),
-                valid_targets=step.valid_targets,
-                squares=step.squares,
-                constant=self._constant,
-                losses=_ordered(step.losses),
-                not_finite=frozenset(step.not_finite),
-            )
-            made.append(claim)
-            self._given = {v: sha256 for v, sha256 in self._given.items() if v not in self._updated}
-            self._previous = claim.id
-            del self._steps[self._next]
-            self._next += 1
-        return made
-
-    def _of(self, step: int) -> _PendingReceipt:
-        return self._steps.setdefault(step, _PendingReceipt())
-
-
-def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:
-    """Turns each mapping by microbatch number into a tuple in microbatch order."""
-    return {key: tuple(value for _, value in sorted(by_index.items())) for key, by_index in values.items()}
