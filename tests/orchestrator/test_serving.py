@@ -11,6 +11,7 @@ import pytest
 
 import dcnr
 from dcnr.config import Limits
+from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import Compute, Computed, Handle, Instant, Plan, Planned, Release, Respond, Send, TensorRef
 from dcnr.membership.liveness import Pulse
@@ -129,7 +130,10 @@ class Bench:
 
     def ask(self, request: int = 1, **changed: Any) -> None:
         wanted = m.Forward(target="double", inputs=(tensor(),), rows=2)
-        self.serving.forward(request, replace(wanted, **changed), ModelSource.of_session(self.owner))
+        try:
+            self.serving.forward(request, replace(wanted, **changed), ModelSource.of_session(self.owner))
+        except DCNRError as error:  # As the orchestrator does for every request.
+            self.effects.refuse(request, error)
         self.settle()
 
     def settle(self) -> None:
@@ -234,15 +238,10 @@ def test_outputs_come_in_pieces_and_the_last_batch_gives_everything_back() -> No
 
 def test_a_refused_validation_says_why() -> None:
     bench = Bench()
-    bench.serving.validate(1, bench.owner)
+    with pytest.raises(Unavailable, match="has no readable checkpoint"):
+        bench.serving.validate(1, bench.owner)
     bench.settle()
-    (refusal,) = bench.responses
-    assert isinstance(refusal, m.Refusal)
-    assert (refusal.kind, "no readable checkpoint" in refusal.reason) == ("Unavailable", True)
-    told: list[Evaluated | str] = []
-    bench.owner.record = replace(bench.owner.record, rows_validation=0)
-    bench.serving.evaluate(bench.owner, Base(step=1, manifest=Sha256("0" * 64)), 8, told.append)
-    assert told == ["the dataset holds no rows out: hold some out when you add the data"]
+    assert not bench.handles
 
 
 def test_batches_of_one_request_share_a_set() -> None:
@@ -439,11 +438,8 @@ def test_without_the_counts_of_one_pnode_there_is_no_accuracy() -> None:
 
 def test_a_top_k_that_the_network_does_not_have_is_refused() -> None:
     bench = Bench(network=a_classifier())
-    bench.serving.validate(1, bench.owner, top_k=12)
-    bench.settle()
-    assert bench.responses == [
-        m.Refusal(kind="UsageError", reason="top_k: found 12, expected a number below 12, the classes of cost 'loss'")
-    ]
+    with pytest.raises(UsageError, match="top_k: found 12, expected a number below 12, the classes of cost 'loss'"):
+        bench.serving.validate(1, bench.owner, top_k=12)
 
 
 @pytest.mark.parametrize("bad", [math.inf, math.nan])

@@ -10,7 +10,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.session.documents import parsing
+from dcnr.session.documents import field_values, parsing
 from dcnr.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.trust.signatures import Signer as Signer
 from dcnr.trust.signatures import Verify as Verify
@@ -50,18 +50,9 @@ class PeerRecord:
         return self.incarnation.boot, self.sequence
 
     def to_bytes(self) -> bytes:
-        return json_bytes(
-            {
-                "peer": self.peer,
-                "incarnation": [self.incarnation.boot, self.incarnation.nonce],
-                "sequence": self.sequence,
-                "role": self.role,
-                "addresses": list(self.addresses),
-                "certificate": self.certificate,
-                "community": self.community,
-                "versions": [self.version_min, self.version_max],
-            }
-        )
+        value = field_values(self) | {"incarnation": [self.incarnation.boot, self.incarnation.nonce]}
+        value["versions"] = [value.pop("version_min"), value.pop("version_max")]
+        return json_bytes(value)
 
 
 def read_record(signed: Signed, verify: Verify) -> PeerRecord:

@@ -75,8 +75,8 @@ class SessionLog:
         """The session state after all known log entries."""
         self.acquired = b""
         """The newest ``Acquire`` of this owner, as stored: it proves a new epoch to the hosts."""
-        self._effects = effects
-        self._id = id
+        self.effects = effects
+        self.id = id
         self._superseded = superseded
         self._queue: deque[_PendingAppend] = deque()
         self._appending = False
@@ -123,33 +123,33 @@ class SessionLog:
     def _next(self) -> None:
         if self._queue and not self._appending:
             self._appending = True
-            self._effects.flows.start(self._write())
+            self.effects.flows.start(self._write())
 
     async def _write(self) -> None:
         """Write the oldest entry of the queue."""
-        if self._queue[0].kind is not Kind.ACQUIRE and self.state.owner not in (None, self._effects.author):
+        if self._queue[0].kind is not Kind.ACQUIRE and self.state.owner not in (None, self.effects.author):
             self._queue.appendleft(_PendingAppend(kind=Kind.ACQUIRE, body=self._acquire_body, then=lambda index: None))
         append = self._queue[0]
         index = LogIndex(self.state.last + 1)
-        entry = self._effects.signed(
+        entry = self.effects.signed(
             Entry(
                 index=index,
                 kind=append.kind,
-                author=self._effects.author,
+                author=self.effects.author,
                 epoch=Epoch(index) if append.kind is Kind.ACQUIRE else self.state.epoch,
-                nonce=self._effects.nonce(),
+                nonce=self.effects.nonce(),
                 body=append.body(index),
-                session=self._id,
+                session=self.id,
             )
         )
-        stored = await self._effects.write(log_key(self._id, index), entry.to_bytes())
+        stored = await self.effects.write(log_key(self.id, index), entry.to_bytes())
         self._appending = False
         if stored is None or _is_own(stored, entry):
             self._queue.popleft()
             self.state = apply_entry(self.state, entry)
             if entry.kind is Kind.ACQUIRE:
                 self.acquired = entry.to_bytes()
-            self._effects.out.append(StoreHint(key=head_key(self._id), data=str(index).encode()))
+            self.effects.out.append(StoreHint(key=head_key(self.id), data=str(index).encode()))
             append.then(index)
             self._next()
         else:
@@ -161,14 +161,14 @@ class SessionLog:
     def _lost_race(self, stored: bytes, append: _PendingAppend) -> None:
         """Handles a lost race for a log index. Before our first ``Acquire``, the winner may be a late entry of our own previous process:
         continue reading. Otherwise the owner is alive, or there is a newer one: step down."""
-        ours = self.state.owner == self._effects.author
+        ours = self.state.owner == self.effects.author
         try:
             entry = Entry.from_bytes(stored)
             self.state = apply_entry(self.state, entry)
         except ProtocolError as error:
             self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
             return
-        if append.kind is Kind.ACQUIRE and not ours and entry.author.peer == self._effects.author.peer:
+        if append.kind is Kind.ACQUIRE and not ours and entry.author.peer == self.effects.author.peer:
             self._next()
         else:
             self._step_down(f"orchestrator {entry.author.peer} has written log entry {entry.index}")
@@ -177,7 +177,7 @@ class SessionLog:
         """Checks for a newer owner: reads the next log entry, and steps down if it exists."""
         if self._appending or self._closed:
             return  # The current append will find it.
-        stored = await self._effects.read(log_key(self._id, self.state.last + 1))
+        stored = await self.effects.read(log_key(self.id, self.state.last + 1))
         if stored is None or self._appending or self._closed:
             return
         try:
@@ -185,7 +185,7 @@ class SessionLog:
         except ProtocolError as error:
             self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
             return
-        if entry.index == self.state.last + 1 and entry.author != self._effects.author:
+        if entry.index == self.state.last + 1 and entry.author != self.effects.author:
             self._step_down(f"orchestrator {entry.author.peer} has written log entry {entry.index}")
 
     def retire(self) -> None:

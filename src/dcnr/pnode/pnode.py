@@ -623,18 +623,7 @@ class PNodeMachine:
         host = self._hosts.get(frame.session)
         if status is FrameStatus.DUPLICATE and host is not None:
             host.duplicate_frame(peer, frame)
-        answer = m.FrameAck(
-            session=frame.session,
-            edge=frame.edge,
-            direction=frame.direction,
-            step=frame.step,
-            microbatch=frame.microbatch,
-            source_instance=frame.source_instance,
-            target_instance=frame.target_instance,
-            status=status,
-            reason=reason,
-        )
-        self._out.append(Send(peer=peer, message=answer))
+        self._out.append(Send(peer=peer, message=frame.ack(status, reason)))
         if status is FrameStatus.ACCEPTED:
             assert host is not None
             self._hosts.used(host)

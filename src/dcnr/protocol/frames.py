@@ -42,6 +42,11 @@ class TensorFrame(Message):
     target_incarnation: Incarnation
     tensor: TensorRef
 
+    def ack(self, status: FrameStatus, reason: str = "") -> FrameAck:
+        """Returns the acknowledgment of this frame, which repeats its key."""
+        key = ("session", "edge", "direction", "step", "microbatch", "source_instance", "target_instance")
+        return FrameAck(**{name: getattr(self, name) for name in key}, status=status, reason=reason)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FrameAck(Message):

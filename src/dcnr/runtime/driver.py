@@ -41,14 +41,6 @@ EXIT_BUG = 70
 """Exit code after an exception in a state machine or in the driver itself (EX_SOFTWARE of sysexits.h)."""
 
 
-def _unchanged(message: Message) -> Message:
-    return message
-
-
-def _accept(peer: PeerId, frame: TensorFrame) -> str | None:
-    return None
-
-
 @dataclass(slots=True, kw_only=True)
 class Ports:
     """The I/O implementations that a driver uses. Those that its role does not need are ``None``."""
@@ -57,8 +49,8 @@ class Ports:
     home: Home
     sink: EventSink
     workers: Sequence[ThreadWorker | ProcessWorker] = ()
-    check_frame: Callable[[PeerId, TensorFrame], str | None] = _accept
-    complete: Callable[[Message], Message] = _unchanged
+    check_frame: Callable[[PeerId, TensorFrame], str | None] = lambda peer, frame: None
+    complete: Callable[[Message], Message] = lambda message: message
     """Hook that adds the process's resident memory to a reply, which a state machine cannot know."""
     # For PNodes.
     transfer: ObjectTransfer | None = None

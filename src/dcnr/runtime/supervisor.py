@@ -104,9 +104,8 @@ class Child:
             if line:
                 report = json.loads(line)
                 self.address, self.peer = report["address"], report["peer"]
-                self.listen = report.get(
-                    "listen", self.address
-                )  # Processes of the first release do not say this and the next one.
+                # Processes of the first release report neither of these two.
+                self.listen = report.get("listen", self.address)
                 self.community = report.get("community", False)
         return self.ready
 

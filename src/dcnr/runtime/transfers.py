@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, DCNRError, NotFound
@@ -44,6 +45,7 @@ from dcnr.runtime.tensors import CountedTable, trimmed_to
 from dcnr.session.pieces import Piece
 
 logger = logging.getLogger(__name__)
+T = TypeVar("T")
 
 TransferEffect = Download | Obtain | Keep | Upload | Fetch | FetchRetained | ReserveWeights | GetPiece | InstallWeights
 
@@ -67,7 +69,7 @@ class Transfers:
         self._return_memory = return_memory
         self._table = table
         self._post = post
-        self._loop = asyncio.get_running_loop()
+
         # One thread keeps writes in order.
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "snapshots")
         self._prefetcher = RowPrefetcher(table, limits)
@@ -79,6 +81,16 @@ class Transfers:
         """Stop the writer threads. Call it when no tensor is used any more."""
         self._thread.shutdown(wait=True, cancel_futures=True)
         self.retainer.stop()
+
+    def _in_order(self, work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+        return asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+
+    async def _delete(self, what: str, work: Callable[..., None], *arguments: object) -> None:
+        """Runs a deletion in the home folder. A failure is only logged, because nothing waits for it."""
+        try:
+            await self._in_order(work, *arguments)
+        except OSError as error:
+            logger.warning("%s could not be deleted: %s", what, error)
 
     async def perform(self, effect: TransferEffect) -> None:
         try:
@@ -95,17 +107,15 @@ class Transfers:
             case Obtain():
                 return await self._obtain(effect)
             case ReserveWeights(id=id, wanted=wanted, keep=keep):
-                objects, problem = await self._loop.run_in_executor(
-                    self._thread, self._home.weights.reserve, wanted, keep
-                )
+                objects, problem = await self._in_order(self._home.weights.reserve, wanted, keep)
                 return WeightsReserved(id=id, objects=objects, problem=problem)
             case GetPiece():
                 return await self._piece(effect)
             case InstallWeights(id=id, sha256=sha256):
-                await self._loop.run_in_executor(self._thread, self._home.weights.install, sha256)
+                await self._in_order(self._home.weights.install, sha256)
                 return Kept(id=id, sha256=sha256, size_bytes=0)
             case Keep():
-                sha256, size_bytes = await self._loop.run_in_executor(self._thread, self._keep, effect)
+                sha256, size_bytes = await self._in_order(self._keep, effect)
                 return Kept(id=effect.id, sha256=sha256, size_bytes=size_bytes)
             case Upload():
                 await self._upload(effect)
@@ -130,7 +140,7 @@ class Transfers:
             data = await self._get(effect)
             if effect.cached:
                 with suppress(OSError):  # The caller only needs the bytes, and the next scan reports a full disk.
-                    await self._loop.run_in_executor(self._thread, self._home.weights.keep, effect.sha256, data)
+                    await self._in_order(self._home.weights.keep, effect.sha256, data)
         return Downloaded(id=effect.id, handle=self._table.put(data), local=local)
 
     async def _obtain(self, effect: Obtain) -> Event:
@@ -138,18 +148,18 @@ class Transfers:
         find = home.weights.verified if effect.cached else partial(self._read_local, session)
         keep = home.weights.keep if effect.cached else partial(home.keep_snapshot, session)
         # In the thread that also deletes objects, so that one that is found here stays.
-        if await self._loop.run_in_executor(self._thread, find, effect.sha256) is None:
+        if await self._in_order(find, effect.sha256) is None:
             data = await self._get(effect)
             if not effect.cached and 0 < effect.size_bytes < len(data):  # An audited contributor has named the size.
                 raise CorruptObject(f"object {effect.sha256[:12]} has {len(data)} bytes, expected {effect.size_bytes}")
-            await self._loop.run_in_executor(self._thread, keep, effect.sha256, data)
+            await self._in_order(keep, effect.sha256, data)
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
     async def _piece(self, effect: GetPiece) -> Event:
         assert self._get_piece is not None
         piece = Piece(sha256=effect.sha256, offset=effect.offset, size_bytes=effect.size_bytes)
         data = await self._get_piece(effect.peer, piece, effect.digest, effect.token, effect.address)
-        await self._loop.run_in_executor(self._thread, self._home.weights.write, piece, data)
+        await self._in_order(self._home.weights.write, piece, data)
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
     async def _get(self, effect: Download | Obtain) -> bytes:
@@ -197,30 +207,20 @@ class Transfers:
 
     async def discard(self, effect: Discard) -> None:
         discard = self._home.discard_peer_snapshots if effect.guarded else self._home.discard_snapshots
-        try:
-            await self._loop.run_in_executor(self._thread, discard, effect.session, frozenset(effect.keep))
-        except OSError as error:
-            logger.warning("snapshots of session %s could not be deleted: %s", effect.session, error)
+        await self._delete(f"snapshots of session {effect.session}", discard, effect.session, frozenset(effect.keep))
         if not effect.keep and not effect.guarded and self._return_memory is not None:
-            await self._loop.run_in_executor(self._thread, self._return_memory)
+            await self._in_order(self._return_memory)
 
     async def delete(self, effect: Delete) -> None:
-        try:
-            await self._loop.run_in_executor(
-                self._thread, self._home.delete, effect.session, effect.objects, effect.own
-            )
-        except OSError as error:
-            logger.warning("objects of session %s could not be deleted: %s", effect.session, error)
+        what = f"objects of session {effect.session}"
+        await self._delete(what, self._home.delete, effect.session, effect.objects, effect.own)
 
     async def scan(self) -> None:
         """Scan the home and post the result. It uses another thread, so that it does not wait behind writes of large states."""
         self._post(await asyncio.to_thread(self._home.scan))
 
     async def evict(self, objects: Sequence[Sha256]) -> None:
-        try:
-            await self._loop.run_in_executor(self._thread, self._home.evict, objects)
-        except OSError as error:
-            logger.warning("cached objects could not be deleted: %s", error)
+        await self._delete("cached objects", self._home.evict, objects)
 
     # --- tensors -------------------------------------------------------------------------------------------
 

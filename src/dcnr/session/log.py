@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -16,6 +16,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, SessionId, Sha256, VNodeId, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.protocol.references import Neighbour
 from dcnr.session.documents import parsing
 from dcnr.session.recipe import Recipe
 
@@ -178,27 +179,6 @@ class Spot:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Keeper:
-    """A PNode that holds a VNode's state in the peer snapshot from which a placement starts, with its incarnation and addresses."""
-
-    peer: PeerId
-    incarnation: Incarnation
-    addresses: tuple[str, ...]
-
-    def to_json(self) -> list[Any]:
-        return [self.peer, self.incarnation.boot, self.incarnation.nonce, list(self.addresses)]
-
-    @staticmethod
-    def from_json(value: Any) -> Keeper:
-        peer, boot, nonce, addresses = value
-        return Keeper(
-            peer=PeerId(peer),
-            incarnation=Incarnation(boot=int(boot), nonce=str(nonce)),
-            addresses=tuple(str(address) for address in addresses),
-        )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Extension:
     """An extension of a session to a total of ``steps`` steps. The added steps have this constant learning rate."""
 
@@ -240,7 +220,7 @@ class SessionState:
     placement: Mapping[VNodeId, Spot] = field(default_factory=dict)
     window: int = 0
     base: Base = field(default_factory=Base)
-    keepers: Mapping[VNodeId, tuple[Keeper, ...]] = field(default_factory=dict)
+    keepers: Mapping[VNodeId, tuple[Neighbour, ...]] = field(default_factory=dict)
     """Per VNode, the PNodes that hold the peer snapshot from which the placement starts; empty if it starts from a checkpoint."""
     commits: tuple[Base, ...] = ()
     """Committed checkpoints that are neither dropped nor invalidated, by ascending step."""
@@ -300,7 +280,10 @@ class SessionState:
             "placement": {v: s.to_json() for v, s in self.placement.items()},
             "window": self.window,
             "base": self.base.to_json(),
-            "keepers": {v: [k.to_json() for k in keepers] for v, keepers in self.keepers.items()},
+            "keepers": {
+                v: [[k.peer, *astuple(k.incarnation), list(k.addresses)] for k in keepers]
+                for v, keepers in self.keepers.items()
+            },
             "commits": [c.to_json() for c in self.commits],
             "failures": [list(f) for f in self.failures],
             "since": self.since,
@@ -326,7 +309,7 @@ def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
         placement={VNodeId(v): Spot.from_json(s) for v, s in value["placement"].items()},
         window=int(value["window"]),
         base=Base.from_json(value["base"]),
-        keepers={VNodeId(v): tuple(map(Keeper.from_json, keepers)) for v, keepers in value.get("keepers", {}).items()},
+        keepers={VNodeId(v): tuple(map(_keeper, keepers)) for v, keepers in value.get("keepers", {}).items()},
         commits=tuple(Base.from_json(c) for c in value["commits"]),
         failures=tuple((int(s), str(v)) for s, v in value["failures"]),
         since=str(value.get("since", "")),
@@ -336,6 +319,12 @@ def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
         standbys={PeerId(host): Spot.from_json(spot) for host, spot in value.get("twins", {}).items()},
         data_parallel=bool(value.get("contributed", False)),
     )
+
+
+def _keeper(value: Any) -> Neighbour:
+    peer, boot, nonce, addresses = value
+    incarnation = Incarnation(boot=int(boot), nonce=str(nonce))
+    return Neighbour(peer=PeerId(peer), incarnation=incarnation, addresses=tuple(map(str, addresses)))
 
 
 def signed_to_json(signed: Signed) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import astuple, dataclass, replace
 from typing import Any
 
@@ -12,10 +12,11 @@ from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
+from dcnr.protocol.references import RowsRef
 from dcnr.session.columns import reading
 from dcnr.session.documents import field_values
 from dcnr.session.recipe import Recipe
-from dcnr.session.rows import RowOrder
+from dcnr.session.rows import RowOrder, microbatch_rows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +89,19 @@ class Record:
             batch_size=recipe.batch_size,
             rows=recipe.rows,
             steps=recipe.steps,
+        )
+
+    def examples(self, step: int, microbatch: int, rows: int) -> tuple[int, ...]:
+        """Returns the dataset indexes of the examples in a training microbatch of ``rows`` examples."""
+        size, seed = self.recipe.batch_size, self.recipe.seed
+        return microbatch_rows(
+            step=step, microbatch=microbatch, batch_size=size, rows=rows, total=self.rows_train, seed=seed
+        )
+
+    def reference(self, split: str, rows: tuple[int, ...], columns: Iterable[str], token: str) -> RowsRef:
+        """Returns the reference with which a PNode fetches these examples of the session's dataset."""
+        return RowsRef(
+            dataset=self.dataset, split=split, context=self.context, rows=rows, columns=tuple(columns), token=token
         )
 
     @property

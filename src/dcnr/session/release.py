@@ -27,7 +27,7 @@ from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef
-from dcnr.session.documents import parsing
+from dcnr.session.documents import field_values, parsing
 from dcnr.session.recipe import MIXED
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 
@@ -117,21 +117,10 @@ class Release:
         return f"<release {self.name!r} of model {self.network_name!r}, {self.own_bytes / (1 << 20):,.1f} MiB>"
 
     def to_bytes(self) -> bytes:
-        return json_bytes(
-            {
-                "format": self.format,
-                **{
-                    name: getattr(self, name)
-                    for name in ("name", "network", "network_name", "dataset", "chat_template", "licence")
-                },
-                "weights": {vnode: [one.sha256, one.size_bytes] for vnode, one in self.weights.items()},
-                "rewrites": list(self.rewrites),
-                "tokenizer": None if self.tokenizer is None else asdict(self.tokenizer),
-                "columns": [list(pair) for pair in self.columns],
-                "generation": dict(self.generation),
-                "origin": dict(self.origin),
-            }
-        )
+        weights = {vnode: [one.sha256, one.size_bytes] for vnode, one in self.weights.items()}
+        tokenizer = None if self.tokenizer is None else asdict(self.tokenizer)
+        mappings = {"weights": weights, "generation": dict(self.generation), "origin": dict(self.origin)}
+        return json_bytes(field_values(self) | mappings | {"format": self.format, "tokenizer": tokenizer})
 
     @property
     def format(self) -> int:

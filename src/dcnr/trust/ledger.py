@@ -19,7 +19,7 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import parsing
+from dcnr.session.documents import field_values, parsing
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)
@@ -66,20 +66,9 @@ class SettledWork:
     """Reason why the work was not audited although it was drawn for an audit (:data:`dcnr.trust.verdict.OBSTACLES`)."""
 
     def to_json(self) -> dict[str, Any]:
-        value: dict[str, Any] = {
-            "peer": self.peer,
-            "session": self.session,
-            "instance": self.instance,
-            "steps": [self.first, self.last],
-            "flops": self.flops,
-            "outcome": self.result,
-        }
-        if self.auditors:
-            value["auditors"] = list(self.auditors)
-        if self.evidence:
-            value["evidence"] = self.evidence
-        if self.obstacle:
-            value["obstacle"] = self.obstacle
+        value = field_values(self, optional=("auditors", "evidence", "obstacle"))
+        value["steps"] = [value.pop("first"), value.pop("last")]
+        value["outcome"] = value.pop("result")
         return value
 
     @staticmethod
@@ -419,9 +408,9 @@ def _span_of(work: SettledWork) -> _SettledSteps:
 
 def _merged(spans: tuple[_SettledSteps, ...], new: _SettledSteps) -> tuple[_SettledSteps, ...]:
     """Merges a newly reported step range into sorted, disjoint ones. Where they overlap, the audit result of higher precedence wins."""
-    apart = [s for s in spans if s.last < new.first - 1]
+    earlier = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
-    here = [*spans[len(apart) : len(spans) - len(later)], new]
+    here = [*spans[len(earlier) : len(spans) - len(later)], new]
     merged: list[_SettledSteps] = []
     for first, end in pairwise(sorted({edge for s in here for edge in (s.first, s.last + 1)})):
         reports = [(s.result, s.flops) for s in here if s.first <= first <= s.last]
@@ -432,7 +421,7 @@ def _merged(spans: tuple[_SettledSteps, ...], new: _SettledSteps) -> tuple[_Sett
             merged[-1] = replace(merged[-1], last=end - 1)
         else:
             merged.append(_SettledSteps(first=first, last=end - 1, result=result, flops=flops))
-    return *apart, *merged, *later
+    return *earlier, *merged, *later
 
 
 def _shortened(spans: tuple[_SettledSteps, ...]) -> tuple[_SettledSteps, ...]:

@@ -51,11 +51,6 @@ def charter_key(number: int) -> str:
     return f"{CHARTERS}{number:020d}"
 
 
-def _hash(join_key: str) -> str:
-    """The hash that is stored in place of a join key. It begins with the id of the invite, which is public."""
-    return sha256_of(join_key.encode())
-
-
 def member_key(peer: PeerId, number: int = 1) -> str:
     """Store key of the object with a member's public key and the invite of its nth admission."""
     return f"community/members/{peer}" + (f".{number}" if number > 1 else "")
@@ -248,7 +243,7 @@ class Admissions:
         invite = invite_id(join_key)
         # Only orchestrators judge this by clocks, and those of one store are expected to agree within minutes.
         until = round(self._effects.unix_s() + message.valid_s)
-        value = {"join_key_sha256": _hash(join_key), "until_unix_s": until, "uses": message.uses}
+        value = {"join_key_sha256": sha256_of(join_key.encode()), "until_unix_s": until, "uses": message.uses}
         await self._effects.write(invite_key(invite), json_bytes(value))
         return m.InviteCreated(
             invite=invite, join_key=join_key, community=self._community.id, addresses=self._addresses()
@@ -341,7 +336,7 @@ class Admissions:
         if invite in self._community.closed:
             raise NotAdmitted("this invite was revoked: ask for a new one")
         until, uses, key = _parse_invite(await self._effects.read(invite_key(invite)))
-        if key != _hash(message.join_key):
+        if key != sha256_of(message.join_key.encode()):
             raise NotAdmitted("this community does not know the invite's join key: copy the whole invite")
         if self._effects.unix_s() > until:
             raise NotAdmitted("this invite has expired: ask for a new one")

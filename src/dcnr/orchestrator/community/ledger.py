@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
+from dataclasses import asdict
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId
@@ -118,16 +119,8 @@ class StoredLedger(Ledger):
 
     def audits(self, session: SessionId) -> tuple[m.AuditTally, ...]:
         """The audit counts of a session, by PNode."""
-        return tuple(
-            m.AuditTally(
-                peer=peer,
-                steps=tally.steps,
-                audited_steps=tally.audited_steps,
-                intervals=tally.intervals,
-                audited_intervals=tally.audited_intervals,
-            )
-            for peer, tally in sorted(self.sessions.get(session, {}).items())
-        )
+        tallies = sorted(self.sessions.get(session, {}).items())
+        return tuple(m.AuditTally(peer=peer, **asdict(tally)) for peer, tally in tallies)
 
     def unaudited(self, session: SessionId) -> tuple[m.Unaudited, ...]:
         """Why steps of a session could not be audited."""

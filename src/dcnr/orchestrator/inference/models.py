@@ -206,7 +206,7 @@ class ServedModels:
     def _notify(self, subscription: _Subscription) -> None:
         served = subscription.served
         weights, release = served.weights, served.weights.release
-        known = (self._replica(served, peer, replica) for peer, replica in served.replicas.items())
+        known = (self._replica(peer, replica) for peer, replica in served.replicas.items())
         replicas = tuple(replica for replica in known if replica.state != "ending")
         why = served.reason or "another PNode is being looked for"
         reason = "" if replicas else f"{why}. It will answer when that has changed"
@@ -234,7 +234,7 @@ class ServedModels:
             )
             self._effects.respond(request, update, last=False)
 
-    def _replica(self, served: ReplicaSet, peer: PeerId, replica: Replica) -> m.Replica:
+    def _replica(self, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
         offered = [self._effects.nodes[host].capabilities.features for host in replica.hosts]
         return m.Replica(

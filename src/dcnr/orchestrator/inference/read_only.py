@@ -316,13 +316,7 @@ class ReadOnlyPlacement(ABC):
         for cost in definition.costs:
             if cost.node_id in self.locations:
                 columns.setdefault(self.locations[cost.node_id], {})[cost.target] = None
-
-        def examples(names: tuple[str, ...]) -> m.RowsRef:
-            dataset, token = record.dataset, self.effects.token(f"rows/{record.dataset}")
-            return m.RowsRef(
-                dataset=dataset, split="validation", context=record.context, rows=rows, columns=names, token=token
-            )
-
+        token = self.effects.token(f"rows/{record.dataset}")
         messages = self.opened[self.newest_step] = {
             peer: m.OpenMicrobatch(
                 session=self.id,
@@ -330,7 +324,7 @@ class ReadOnlyPlacement(ABC):
                 instance=Instance(0),
                 step=self.newest_step,
                 microbatch=0,
-                rows=() if tensors else (examples(tuple(names)),),
+                rows=() if tensors else (record.reference("validation", rows, names, token),),
                 valid_targets=targets,
                 inline=tuple(tensor for tensor in tensors if tensor.column in names),
                 done_step=self.done_step,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
+from dcnr.errors import InvalidData, Unavailable, UsageError
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Release
 from dcnr.model import metrics
@@ -37,16 +38,13 @@ class Serving:
         """Streams tokens from the source's newest checkpoint."""
         base, network = self._registry.newest(source), source.served
         if problem := generation_problem(network):
-            self._refuse(request, "UsageError", problem)
-            return
+            raise UsageError(problem)
         if base.manifest is None:
-            self._refuse(request, "Unavailable", f"session {source.id} has no readable checkpoint")
-            return
+            raise Unavailable(f"session {source.id} has no readable checkpoint")
         output = network.results[0]
         vocabulary = network.vnodes[output.node_id].outputs[output.slot_id].shape[-1]
         if not message.prompt or any(not 0 <= token < vocabulary for token in message.prompt):
-            self._refuse(request, "UsageError", f"the prompt needs at least one token, each below {vocabulary}")
-            return
+            raise UsageError(f"the prompt needs at least one token, each below {vocabulary}")
         first = m.Generated(token=-1, session=source.id, step=base.step, dataset=source.record.dataset)
         self._effects.respond(request, first, last=message.max_tokens < 1)
         if message.max_tokens >= 1:
@@ -59,11 +57,9 @@ class Serving:
         base = self._forward_base(source, message.step)
         if base is None:
             what = "no readable checkpoint" if message.step < 0 else f"no checkpoint of step {message.step} any more"
-            self._refuse(request, "Unavailable", f"session {source.id} has {what}")
-            return
+            raise Unavailable(f"session {source.id} has {what}")
         if problem := batch_problem(source.served, message, self._effects.limits):
-            self._refuse(request, "InvalidData", problem)
-            return
+            raise InvalidData(problem)
         self._effects.respond(request, m.Forwarded(session=source.id, step=base.step), last=False)
         results = tuple(m.OutputRef(vnode=o.node_id, slot=o.slot_id) for o in source.served.results)
         self._enqueue(ForwardPasses, ForwardRequest(id=request, message=message), source, base, results, message.rows)
@@ -126,16 +122,14 @@ class Serving:
     def validate(self, request: int, owner: Owner, top_k: int = 0) -> None:
         """Evaluates the newest readable checkpoint on all held-out examples, for a client."""
         if problem := metrics.top_k_problem(owner.network, top_k):
-            self._refuse(request, "UsageError", f"top_k: {problem}")
-            return
+            raise UsageError(f"top_k: {problem}")
         base = self._registry.newest(ModelSource.of_session(owner))
         if base.manifest is None:
-            self._refuse(request, "Unavailable", f"session {owner.id} has no readable checkpoint")
-            return
+            raise Unavailable(f"session {owner.id} has no readable checkpoint")
 
         def evaluated(result: Evaluated | str) -> None:
             if isinstance(result, str):
-                self._refuse(request, "Unavailable" if owner.record.rows_validation else "InvalidData", result)
+                self._effects.refuse(request, (Unavailable if owner.record.rows_validation else InvalidData)(result))
                 return
             validated = m.Validated(
                 session=owner.id,
@@ -149,9 +143,6 @@ class Serving:
             self._effects.respond(request, validated)
 
         self.evaluate(owner, base, owner.record.rows_validation, evaluated, top_k)
-
-    def _refuse(self, request: int, kind: str, reason: str) -> None:
-        self._effects.respond(request, m.Refusal(kind=kind, reason=reason))
 
     # --- events ---------------------------------------------------------------------------------------------
 
@@ -199,17 +190,7 @@ class Serving:
         placement, kept = self._placements.get(frame.session), frame.tensor.handle != 0
         queue = placement if kept and isinstance(placement, RequestQueue) else None
         status = m.FrameStatus.STALE if queue is None else queue.admit(frame)
-        ack = m.FrameAck(
-            session=frame.session,
-            edge=frame.edge,
-            direction=frame.direction,
-            step=frame.step,
-            microbatch=frame.microbatch,
-            source_instance=frame.source_instance,
-            target_instance=frame.target_instance,
-            status=status,
-        )
-        self._effects.send(peer, ack)
+        self._effects.send(peer, frame.ack(status))
         if queue is not None and status is m.FrameStatus.ACCEPTED:
             queue.accept(frame)
         elif kept:

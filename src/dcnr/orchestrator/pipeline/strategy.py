@@ -176,7 +176,7 @@ class PipelineParallel(Strategy):
     async def take_over(self) -> Adoption | None:
         session = self._session
         self._twins.begin(session.state.base.step)
-        session.takeover = takeover = Takeover(session.effects, session.log, session.id, session.participants())
+        session.takeover = takeover = Takeover(session.log, session.participants())
         return takeover.adoption if await takeover.accepted(session.flows) else None
 
     def progress(self, adoption: Adoption, steps: StepMachine) -> HostProgress | None:

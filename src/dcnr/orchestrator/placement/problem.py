@@ -10,10 +10,11 @@ from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.compatibility import announced
 from dcnr.model.group_partition import Capacity, VNodes, cut
-from dcnr.model.memory import contributor_bytes, memory
+from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.dataset import Manifest
+from dcnr.session.memory import hosted_bytes
 from dcnr.session.recipe import MIXED, Recipe
 
 LINK_BYTES_PER_S = 8e8
@@ -239,18 +240,7 @@ def bytes_needed(
 ) -> dict[PeerId, int]:
     """Bytes that a placement needs on each PNode. A ``data_parallel`` host needs room for microbatches too: it may be the only PNode."""
     needs = {
-        peer: memory(
-            network,
-            [v for v, place in spots.items() if place == peer],
-            rows=recipe.rows,
-            window=window,
-            training=True,
-            delay=recipe.delay,
-            optimizer=recipe.optimizer.kind,
-            momentum=recipe.optimizer.momentum,
-            weight_gradients=recipe.weight_gradients,
-            gradient_bits=recipe.gradient_bits,
-        ).total
+        peer: hosted_bytes(network, recipe, [v for v in spots if spots[v] == peer], recipe.rows, window, training=True)
         for peer in dict.fromkeys(spots.values())
     }
     if data_parallel:

@@ -56,23 +56,21 @@ class Followers:
         """Send a new follower ``evaluations``, the placement and the steps so far, in order, and then events as they happen. If the
         session has ended, send its end at once."""
         for result in evaluations:
-            self._effects.respond(request, self._record_of(owner, events.Evaluated.kind, dict(result)), last=False)
+            self._send(request, owner, events.Evaluated.kind, dict(result))
         if after_step == 0 and owner.placing.placed is not None:
-            self._effects.respond(
-                request, self._record_of(owner, owner.placing.placed.kind, owner.placing.placed.data()), last=False
-            )
+            self._send(request, owner, owner.placing.placed.kind, owner.placing.placed.data())
         follower = Follower(session=owner.id, seen=after_step)
         self._catch_up(request, follower, owner)
         if owner.phase is Phase.WAITING:
             waiting = events.Waiting(reason=owner.reason)
-            self._effects.respond(request, self._record_of(owner, waiting.kind, waiting.data()), last=False)
+            self._send(request, owner, waiting.kind, waiting.data())
         if owner.active:
             self._followers[request] = follower
             if owner.checkpoints.full:
                 full = events.StoreIsFull(reason=owner.checkpoints.full)
-                self._effects.respond(request, self._record_of(owner, full.kind, full.data()), last=False)
+                self._send(request, owner, full.kind, full.data())
             if stalled := self._store_health.stalled:
-                self._effects.respond(request, self._record_of(owner, STALLED, {"reason": stalled}), last=False)
+                self._send(request, owner, STALLED, {"reason": stalled})
             return
         step = owner.state.newest().step
         data: dict[str, Any] = {"step": step}
@@ -82,18 +80,20 @@ class Followers:
             data |= {"vnode": "", "reason": owner.reason}
         elif owner.phase is Phase.SUSPENDED:
             data["reason"] = owner.reason
-        self._effects.respond(request, self._record_of(owner, owner.phase.value, data))
+        self._send(request, owner, owner.phase.value, data, last=True)
 
-    def _record_of(self, owner: Owner, kind: str, data: dict[str, Any]) -> m.EventRecord:
-        return m.EventRecord(
+    def _send(self, request: int, owner: Owner, kind: str, data: dict[str, Any], *, last: bool = False) -> None:
+        """Sends one follower an event that is not in the event log, and so has no sequence number."""
+        record = m.EventRecord(
             sequence=0, unix_s=self._effects.unix_s(), kind=kind, session=owner.id, data=json.dumps(data)
         )
+        self._effects.respond(request, record, last=last)
 
     def _catch_up(self, request: int, follower: Follower, owner: Owner) -> None:
         """Send the steps that a follower has not received, for example because it came while a new owner read the log."""
         missed = list(takewhile(lambda event: event.step > follower.seen, reversed(owner.history.steps)))
         for event in reversed(missed):
-            self._effects.respond(request, self._record_of(owner, event.kind, event.data()), last=False)
+            self._send(request, owner, event.kind, event.data())
             follower.seen = event.step
 
     def tell(self, record: m.EventRecord) -> None:

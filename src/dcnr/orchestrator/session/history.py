@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from dcnr.ids import SessionId
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.commits import Commits
@@ -24,15 +22,13 @@ class History:
 
     def __init__(
         self,
-        effects: Effects,
-        id: SessionId,
         log: SessionLog,
         commits: Commits,
         batches: Batches,
         evaluations: EvaluationSchedule,
         recipe: Callable[[], Recipe],
     ) -> None:
-        self._effects, self._id, self._log, self._commits = effects, id, log, commits
+        self._effects, self._id, self._log, self._commits = log.effects, log.id, log, commits
         self._batches, self._evaluations, self._recipe = batches, evaluations, recipe
         self.steps: list[events.StepDone] = []
         self._inherited = 0

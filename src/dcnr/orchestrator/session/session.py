@@ -79,38 +79,20 @@ class Session(ABC):
         """Runner of the coroutine that acquires or places the session. At most one runs at a time, and ``interrupt`` cancels it."""
         self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
         self.commits = commits = Commits(
-            effects=effects,
-            log=log,
-            id=id,
-            network=self.network,
-            init=record.init,
-            emit=self.emit,
-            active=lambda: self.active,
+            log=log, network=self.network, init=record.init, emit=self.emit, active=lambda: self.active
         )
-        self.checkpoints = Checkpoints(effects=effects, log=log, id=id, commits=commits, owner=self)
+        self.checkpoints = Checkpoints(log=log, commits=commits, owner=self)
         self.peer_snapshots = PeerSnapshots(
-            effects=effects,
-            log=log,
-            id=id,
-            network=self.network,
-            commits=commits,
-            checkpoints=self.checkpoints,
-            owner=self,
+            log=log, network=self.network, commits=commits, checkpoints=self.checkpoints, owner=self
         )
         self.hosting = Hosting(
-            effects=effects,
-            log=log,
-            id=id,
-            written=network,
-            commits=commits,
-            peer_snapshots=self.peer_snapshots,
-            session=self,
+            log=log, written=network, commits=commits, peer_snapshots=self.peer_snapshots, session=self
         )
         self.batches = Batches(self.network, record, targets)
         self.evaluations = EvaluationSchedule(
             recipe=lambda: self.recipe, compute=evaluate, emit=self.emit, over=self.finish_if_done
         )
-        self.history = History(effects, id, log, commits, self.batches, self.evaluations, lambda: self.recipe)
+        self.history = History(log, commits, self.batches, self.evaluations, lambda: self.recipe)
         self.recovery = RecoveryTimer(effects, self.emit)
 
     # --- the strategy ---------------------------------------------------------------------------------------

@@ -10,9 +10,8 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from dcnr.flow import Asked, Flows
-from dcnr.ids import Incarnation, Instance, PeerId, SessionId
+from dcnr.ids import Incarnation, Instance, PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
 
@@ -49,17 +48,11 @@ class HostProgress:
 class Takeover:
     """Asks the hosts of a session to accept its new owner. After a start of this orchestrator, hosts get some time to reconnect."""
 
-    def __init__(
-        self,
-        effects: Effects,
-        log: SessionLog,
-        id: SessionId,
-        hosts: Mapping[PeerId, Incarnation],
-        snapshot_token: str = "",
-    ) -> None:
+    def __init__(self, log: SessionLog, hosts: Mapping[PeerId, Incarnation], snapshot_token: str = "") -> None:
+        self._effects = effects = log.effects
         patience_s = max(effects.limits.red_after_s, effects.started_at + effects.limits.recover_wait_s - effects.now)
         self.adoption = Adoption(waiting=set(hosts), until=Instant(effects.now + patience_s))
-        self._effects, self._log, self._id, self._hosts, self._snapshot_token = effects, log, id, hosts, snapshot_token
+        self._log, self._id, self._hosts, self._snapshot_token = log, log.id, hosts, snapshot_token
         self._one_is_enough = log.state.two_updaters
         self._then: Callable[[bool], None] = lambda accepted: None
 

@@ -7,7 +7,6 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.record import Record
-from dcnr.session.rows import microbatch_rows
 
 
 class Batches:
@@ -26,14 +25,7 @@ class Batches:
         """For each loss, the number of targets in the whole step that are not ignored."""
         batch_size = self.record.recipe.batch_size
         if self.record.valid_targets_per_row < 0:
-            return self.targets.of(self.network, "train", self.rows(step, 0, batch_size))
+            return self.targets.of(self.network, "train", self.record.examples(step, 0, batch_size))
         if not self._valid_targets:
             self._valid_targets = self.targets.of(self.network, "train", range(batch_size))
         return self._valid_targets
-
-    def rows(self, step: int, microbatch: int, count: int) -> tuple[int, ...]:
-        """Dataset indexes of the examples in a microbatch of ``count`` examples."""
-        recipe, total = self.record.recipe, self.record.rows_train
-        return microbatch_rows(
-            step=step, microbatch=microbatch, batch_size=recipe.batch_size, rows=count, total=total, seed=recipe.seed
-        )

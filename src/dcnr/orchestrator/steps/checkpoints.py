@@ -9,9 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from dcnr.errors import Unavailable
-from dcnr.ids import LogIndex, PeerId, SessionId
+from dcnr.ids import LogIndex, PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.save_interval import SaveInterval
@@ -32,10 +31,8 @@ class Checkpoint(PendingSnapshot):
 class Checkpoints(Snapshots[Checkpoint]):
     """Schedules a session's checkpoints, one at a time, and commits each when all its states are in the store."""
 
-    def __init__(
-        self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, owner: SnapshotOwner
-    ) -> None:
-        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=commits.owned)
+    def __init__(self, *, log: SessionLog, commits: Commits, owner: SnapshotOwner) -> None:
+        super().__init__(log=log, commits=commits, owner=owner, vnodes=commits.owned)
         self.full = ""
         """Why the store is too full for this session's checkpoints; '' = it accepts them."""
         self.busy = False
@@ -45,7 +42,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._gated = 0
         """Newest step whose checkpoint has been started or is not to be taken any more, so that it is not considered again."""
         self._save_interval = SaveInterval(
-            effects.now, prior_s=effects.limits.fallback_prior_s, least_s=effects.limits.commit_least_s
+            log.effects.now, prior_s=log.effects.limits.fallback_prior_s, least_s=log.effects.limits.commit_least_s
         )
         """Schedule of the checkpoints that are taken in addition to those of the recipe."""
         self._refusals = 0
@@ -55,16 +52,16 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._pause_s = 0.0
         """Backoff before the session's final checkpoint is requested again after a failure."""
         self._again_at = Instant(0.0)
-        self._busy_since = effects.now
+        self._busy_since = log.effects.now
         """When the current verification or deletion of checkpoints began; for a new checkpoint, when its step was done."""
-        self._due = 0, effects.now
+        self._due = 0, log.effects.now
         """The newest step whose checkpoint has fallen due, and when that step was ready to begin."""
         self._interval_s = 0.0
         """Time between the last two steps whose checkpoints fell due."""
         self._took_s = 0.0
         """Duration of the last complete checkpoint, from the end of its step until it was verified."""
         self._polling = False
-        self._placed_at, self._waited_s = effects.now, 0.0
+        self._placed_at, self._waited_s = log.effects.now, 0.0
         """When the placement began, and how long its steps have waited for previous checkpoints."""
         self._warned: set[str] = set()
         """Kinds of events about slow checkpoints that were emitted for this placement."""

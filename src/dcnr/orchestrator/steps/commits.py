@@ -7,10 +7,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import StoreDelete, StoreFailed, StoreList, StoreListed
 from dcnr.model.network import Network
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
 from dcnr.session import events
@@ -37,9 +36,7 @@ class Commits:
     def __init__(
         self,
         *,
-        effects: Effects,
         log: SessionLog,
-        id: SessionId,
         network: Network,
         init: InitialCheckpoint | None,
         emit: Callable[[events.SessionEvent], None],
@@ -61,9 +58,7 @@ class Commits:
         """Steps whose checkpoints must not be deleted, because replicas serve them or they are being copied into a release."""
         self.mirrored = 0
         """Step of the checkpoint that is being copied to the store's mirror, and must not be deleted meanwhile; 0 = none."""
-        self._effects = effects
-        self._log = log
-        self._id = id
+        self._log, self._effects, self._id = log, log.effects, log.id
         self._network = network
         self._init = init
         self._emit = emit

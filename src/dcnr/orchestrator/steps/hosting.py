@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Protocol
 
-from dcnr.ids import Instance, PeerId, SessionId, VNodeId
+from dcnr.ids import Instance, PeerId, VNodeId
 from dcnr.model.network import Network
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
@@ -42,9 +41,7 @@ class Hosting:
     def __init__(
         self,
         *,
-        effects: Effects,
         log: SessionLog,
-        id: SessionId,
         written: Network,
         commits: Commits,
         peer_snapshots: PeerSnapshots,
@@ -60,9 +57,7 @@ class Hosting:
         """Hosts of the current placement whose twins have taken their places, and former twins."""
         self.unloaded: set[PeerId] = set()
         """Hosts that have yet to report that they have loaded the states from which the placement starts."""
-        self._effects = effects
-        self._log = log
-        self._id = id
+        self._log, self._effects, self._id = log, log.effects, log.id
         self._written = written
         self._commits = commits
         self._peer_snapshots = peer_snapshots

@@ -45,7 +45,7 @@ class OpenMicrobatches:
         for host, twin in state.twins.items():
             if host in by_peer:
                 by_peer[twin.peer] = by_peer[host]
-        rows, valid = self._batches.rows(step, microbatch, record.recipe.rows), self._batches.valid_targets(step)
+        rows, valid = record.examples(step, microbatch, record.recipe.rows), self._batches.valid_targets(step)
         return {
             peer: m.OpenMicrobatch(
                 session=self._id,
@@ -53,16 +53,7 @@ class OpenMicrobatches:
                 instance=state.instance,
                 step=step,
                 microbatch=microbatch,
-                rows=(
-                    m.RowsRef(
-                        dataset=record.dataset,
-                        split="train",
-                        context=record.context,
-                        rows=rows,
-                        columns=tuple(columns),
-                        token=token,
-                    ),
-                ),
+                rows=(record.reference("train", rows, columns, token),),
                 valid_targets=valid,
                 done_step=done_step,
                 accepted_silently=True,

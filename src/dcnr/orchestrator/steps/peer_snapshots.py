@@ -11,11 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
-from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.machine import Instant
 from dcnr.model.memory import state_bytes
 from dcnr.model.network import Network
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
@@ -24,7 +23,7 @@ from dcnr.orchestrator.steps.snapshots import PendingSnapshot, SnapshotOwner, Sn
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState
 from dcnr.session.grants import READ_ONLY, Grant, sender_name
-from dcnr.session.log import PLACING, Base, Keeper
+from dcnr.session.log import PLACING, Base
 
 _STATE_SLACK_BYTES = 1 << 20
 """What the grant for a state allows beyond twice its estimated size: the header of its object, and buffers."""
@@ -45,18 +44,10 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     """Schedules and takes a session's peer snapshots, and offers the newest complete one as the starting state of a rollback or move."""
 
     def __init__(
-        self,
-        *,
-        effects: Effects,
-        log: SessionLog,
-        id: SessionId,
-        network: Network,
-        commits: Commits,
-        checkpoints: Checkpoints,
-        owner: SnapshotOwner,
+        self, *, log: SessionLog, network: Network, commits: Commits, checkpoints: Checkpoints, owner: SnapshotOwner
     ) -> None:
         updating = tuple(v for v in network.vnodes if network.uses(v))
-        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=updating)
+        super().__init__(log=log, commits=commits, owner=owner, vnodes=updating)
         self.newest: RestorePoint | None = None
         self._checkpoints = checkpoints
         checkpoints.on_commit = self._overtaken
@@ -69,13 +60,13 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.size_bytes = sum(self._bytes.values())
         self.heir: PeerId | None = None
         """Destination of a planned move. It becomes the replica holder of the move's snapshot, so that the states are sent only once."""
-        self.stop_s = effects.limits.move_patience_s
+        self.stop_s = log.effects.limits.move_patience_s
         """How long the session may stand still for the snapshot that a move needs."""
         self._deadline_pending = False
         """Whether the timeout for a move's snapshot (``stop_s``) is still to be started, when the snapshot's step is done."""
-        limits = effects.limits
+        limits = log.effects.limits
         self._save_interval = SaveInterval(
-            effects.now,
+            log.effects.now,
             prior_s=limits.loss_prior_s,
             least_s=limits.peer_snapshot_least_s,
             cost_factor=limits.peer_snapshot_cost_factor,
@@ -91,7 +82,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         """Callback that tells whether audits need a peer snapshot after a step, earlier than recovery alone would."""
         self._avoid_until: dict[PeerId, Instant] = {}
         """PNodes that failed to keep a state, and until when they are not asked again."""
-        self.token = effects.token(f"marks/{id}{READ_ONLY}")
+        self.token = log.effects.token(f"marks/{log.id}{READ_ONLY}")
         """Access token with which PNodes read this session's objects at each other. Only older PNodes accept it for uploads."""
 
     # --- the peer snapshot as a base ------------------------------------------------------------------------
@@ -171,15 +162,12 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         if snapshot is not None and vnode in snapshot.keepers:
             snapshot.keepers[vnode] = tuple(k for k in snapshot.keepers[vnode] if k.peer != keeper.peer)
 
-    def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
+    def logged(self, base: Base) -> dict[VNodeId, tuple[m.Neighbour, ...]]:
         """The PNodes that hold each VNode's state, to log with a placement that starts from the newest peer snapshot; otherwise empty."""
         snapshot = self.newest
         if snapshot is None or base.manifest is None or base.step != snapshot.step or base == self._log.state.newest():
             return {}
-        return {
-            v: tuple(Keeper(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
-            for v, keepers in snapshot.keepers.items()
-        }
+        return dict(snapshot.keepers)
 
     def recall(self) -> None:
         """After a takeover, recovers from the log which PNodes hold the peer snapshot that the placement began with, if nothing is newer."""
@@ -189,11 +177,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         manifest = None if state.base.manifest is None else self._commits.manifests.get(state.base.manifest)
         if manifest is None or not state.on_pnodes() or not state.keepers.keys() <= manifest.states.keys():
             return
-        keepers = {
-            v: tuple(m.Neighbour(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
-            for v, keepers in state.keepers.items()
-        }
-        self.newest = RestorePoint(step=state.base.step, states=manifest.states, keepers=keepers)
+        self.newest = RestorePoint(step=state.base.step, states=manifest.states, keepers=dict(state.keepers))
 
     def _overtaken(self, step: int) -> None:
         """Drops a peer snapshot that a new commit has overtaken. Hosts delete its states, even if the commit turns out to be damaged."""

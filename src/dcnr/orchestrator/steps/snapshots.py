@@ -9,9 +9,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
-from dcnr.ids import PeerId, SessionId, VNodeId
+from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Instant
-from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule
@@ -73,21 +72,10 @@ S = TypeVar("S", bound=PendingSnapshot)
 class Snapshots(ABC, Generic[S]):
     """Takes snapshots for one destination, one at a time. A snapshot is complete when its step is done and all ``vnodes`` are stored."""
 
-    def __init__(
-        self,
-        *,
-        effects: Effects,
-        log: SessionLog,
-        id: SessionId,
-        commits: Commits,
-        owner: SnapshotOwner,
-        vnodes: Collection[VNodeId],
-    ) -> None:
+    def __init__(self, *, log: SessionLog, commits: Commits, owner: SnapshotOwner, vnodes: Collection[VNodeId]) -> None:
         self.wanted = False
         """Whether a move or a suspension has asked for a snapshot after the next step, with training paused after that step."""
-        self._effects = effects
-        self._log = log
-        self._id = id
+        self._log, self._effects, self._id = log, log.effects, log.id
         self._commits = commits
         self._owner = owner
         self._vnodes = vnodes

@@ -29,7 +29,6 @@ from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 from dcnr.session.record import Record
-from dcnr.session.rows import microbatch_rows
 
 
 @lru_cache(maxsize=1)
@@ -322,22 +321,8 @@ class ContributorSession:
         """Fetches the examples of a microbatch from the owner's data service."""
         record, recipe, process = self.record, self.record.recipe, self.process
         assert process is not None
-        rows = microbatch_rows(
-            step=work.step,
-            microbatch=microbatch,
-            batch_size=recipe.batch_size,
-            rows=recipe.rows,
-            total=record.rows_train,
-            seed=recipe.seed,
-        )
-        ref = m.RowsRef(
-            dataset=record.dataset,
-            split="train",
-            context=record.context,
-            rows=rows,
-            columns=process.columns,
-            token=work.rows_token,
-        )
+        rows = record.examples(work.step, microbatch, recipe.rows)
+        ref = record.reference("train", rows, process.columns, work.rows_token)
 
         def answered(answer: TransferEvent) -> None:
             if isinstance(answer, TransferFailed):

@@ -11,8 +11,8 @@ from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes, mb
 from dcnr.model.network import Network
 from dcnr.pnode.data_parallel.tasks import Share
-from dcnr.pnode.hosting.assignment import hosted_bytes
 from dcnr.protocol.messages import Capabilities
+from dcnr.session.memory import hosted_bytes
 from dcnr.session.recipe import Recipe
 
 

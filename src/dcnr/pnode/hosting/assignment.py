@@ -11,7 +11,6 @@ from dcnr.config import Limits
 from dcnr.flow import Asked, Flows
 from dcnr.ids import AUDIT, Incarnation, PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import Effect, Handle, TensorRef
-from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.pnode import tasks
 from dcnr.pnode.hosting.reports import ReportSender
@@ -22,24 +21,6 @@ from dcnr.session.rows import RowOrder
 
 Sign = Callable[[str, bytes], m.Signed]
 """Function that signs (purpose, statement) with this PNode's key."""
-
-
-def hosted_bytes(
-    network: Network, recipe: Recipe, vnodes: Iterable[VNodeId], rows: int, window: int, training: bool
-) -> int:
-    """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight."""
-    return memory(
-        network,
-        vnodes,
-        rows=rows,
-        window=window,
-        training=training,
-        delay=recipe.delay,
-        optimizer=recipe.optimizer.kind,
-        momentum=recipe.optimizer.momentum,
-        weight_gradients=recipe.weight_gradients,
-        gradient_bits=recipe.gradient_bits,
-    ).total
 
 
 @dataclass(eq=False, kw_only=True)

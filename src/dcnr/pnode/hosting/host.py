@@ -11,11 +11,12 @@ from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
 from dcnr.model.memory import state_bytes
 from dcnr.pnode.audit.receipts import Receipts
-from dcnr.pnode.hosting.assignment import Assignment, hosted_bytes
+from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
+from dcnr.session.memory import hosted_bytes
 from dcnr.session.shards import exchanged_bytes, trained_values
 
 

@@ -6,33 +6,21 @@ what the audited PNode has sent in that step from those who have received it, an
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 from dcnr.ids import Epoch, PeerId, VNodeId
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
-from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import DirectedEdge
 from dcnr.trust.tolerance import SKETCH
-from dcnr.trust.verdict import AuditorOutcome
 
 
 class ToleranceCheck(Recomputation):
     """A recomputation on another numeric class, which compares tensors within a tolerance instead of comparing hashes."""
 
-    def __init__(
-        self,
-        *,
-        effects: Effects,
-        audit: Audit,
-        auditor: PeerId,
-        feed: OpenMicrobatches,
-        then: Callable[[AuditorOutcome], None],
-        doubted: int = 0,
-    ) -> None:
+    def __init__(self, *, audit: Audit, **options: Any) -> None:
         assert audit.across is not None
         self._receivers = audit.across
         self._left: list[m.Compare] = []
@@ -40,14 +28,7 @@ class ToleranceCheck(Recomputation):
         self._deviations: list[m.Deviation] = []
         self._losses: dict[int, dict[VNodeId, float]] = {}
         """The auditor's losses, by microbatch and cost."""
-        super().__init__(
-            effects=effects,
-            audit=replace(audit, claims=audit.claims[:1]),
-            auditor=auditor,
-            feed=feed,
-            then=then,
-            doubted=doubted,
-        )
+        super().__init__(audit=replace(audit, claims=audit.claims[:1]), **options)
 
     def _ticket(self) -> m.Tickets:
         return replace(super()._ticket(), compared=True)

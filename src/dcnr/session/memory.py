@@ -1,0 +1,26 @@
+"""The memory that a session's recipe needs on a PNode. Orchestrators place by this estimate, and PNodes accept tickets by it."""
+
+from collections.abc import Iterable
+
+from dcnr.ids import VNodeId
+from dcnr.model.memory import memory
+from dcnr.model.network import Network
+from dcnr.session.recipe import Recipe
+
+
+def hosted_bytes(
+    network: Network, recipe: Recipe, vnodes: Iterable[VNodeId], rows: int, window: int, training: bool
+) -> int:
+    """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight."""
+    return memory(
+        network,
+        vnodes,
+        rows=rows,
+        window=window,
+        training=training,
+        delay=recipe.delay,
+        optimizer=recipe.optimizer.kind,
+        momentum=recipe.optimizer.momentum,
+        weight_gradients=recipe.weight_gradients,
+        gradient_bits=recipe.gradient_bits,
+    ).total
