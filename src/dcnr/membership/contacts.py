@@ -55,25 +55,18 @@ class _Attempts:
     next_at: Instant
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Contacts(dict[PeerId, Contact]):
     """The linked peers by id. ``orchestrates``: this peer is an orchestrator. ``emit`` logs an event; effects are appended to ``out``."""
 
-    def __init__(
-        self,
-        *,
-        orchestrates: bool,
-        limits: Limits,
-        rng: SeededRandom,
-        emit: Callable[[str, Mapping[str, Any]], None],
-        out: list[Effect],
-    ) -> None:
-        super().__init__()
+    orchestrates: bool
+    limits: Limits
+    rng: SeededRandom
+    emit: Callable[[str, Mapping[str, Any]], None]
+    out: list[Effect]
+
+    def __post_init__(self) -> None:
         self.orchestrators: dict[PeerId, Contact] = {}
-        self._orchestrates = orchestrates
-        self._limits = limits
-        self._rng = rng
-        self._emit = emit
-        self._out = out
         self._attempts: dict[str, _Attempts] = {}
         """Dial attempts and their backoff, by peer id or address."""
         self._excluded: dict[PeerId, Instant] = {}
@@ -81,9 +74,9 @@ class Contacts(dict[PeerId, Contact]):
 
     def up(self, now: Instant, event: LinkUp, known: ViewEntry | None) -> Contact | None:
         """Add the peer of a new link. Returns ``None``, and closes the link, if the peer is banned for flooding."""
-        peer, limits = event.peer, self._limits
+        peer, limits = event.peer, self.limits
         if self._excluded.get(peer, now) > now:
-            self._out.append(Close(peer=peer, reason=FLOODS))
+            self.out.append(Close(peer=peer, reason=FLOODS))
             return None
         contact = self[peer] = Contact(
             orchestrates=event.role == ORCHESTRATOR,
@@ -107,11 +100,11 @@ class Contacts(dict[PeerId, Contact]):
         return [peer for peer in self if peer not in self.orchestrators]
 
     def send(self, peer: PeerId, message: m.Message) -> None:
-        self._out.append(Send(peer=peer, message=message))
+        self.out.append(Send(peer=peer, message=message))
 
     def close(self, peer: PeerId, reason: str) -> None:
         self.lose(peer)
-        self._out.append(Close(peer=peer, reason=reason))
+        self.out.append(Close(peer=peer, reason=reason))
 
     def affords(self, now: Instant, peer: PeerId, cost: float = 1.0) -> bool:
         """Charge a message to a peer's rate limit, and return whether to handle it. A peer that exceeds the limit loses its link."""
@@ -122,7 +115,7 @@ class Contacts(dict[PeerId, Contact]):
             return True
         self._excluded[peer] = Instant(now + EXCLUDED_S)
         self.close(peer, FLOODS)
-        self._emit("peer_floods", {"peer": peer, "reason": FLOODS})
+        self.emit("peer_floods", {"peer": peer, "reason": FLOODS})
         return False
 
     # --- opening links --------------------------------------------------------------------------------------
@@ -135,16 +128,16 @@ class Contacts(dict[PeerId, Contact]):
     def dial(self, now: Instant, candidate: DialTarget) -> bool:
         """Dial a peer, unless it is linked or its backoff, which grows with each attempt, is not over. Returns whether it was dialed."""
         # A PNode registers at an orchestrator first, which its driver does if the peer is not named.
-        registers = candidate.role == ORCHESTRATOR and not self._orchestrates
+        registers = candidate.role == ORCHESTRATOR and not self.orchestrates
         key = candidate.peer or "".join(candidate.addresses[:1])
         if not candidate.addresses or not (candidate.peer or registers) or not self.may_dial(now, key):
             return False
         count = self.attempts(key) + 1
         pause_rounds = min(2.0 * count, PAUSE_ROUNDS if count < MANY_ATTEMPTS else LONG_PAUSE_ROUNDS)
-        pause_s = self._limits.gossip_interval_s * pause_rounds
-        next_at = Instant(now + pause_s * (0.5 + 0.5 * self._rng.share()))
+        pause_s = self.limits.gossip_interval_s * pause_rounds
+        next_at = Instant(now + pause_s * (0.5 + 0.5 * self.rng.share()))
         self._attempts[key] = _Attempts(count=count, next_at=next_at)
-        self._out.append(Dial(peer=PeerId("") if registers else candidate.peer, addresses=candidate.addresses))
+        self.out.append(Dial(peer=PeerId("") if registers else candidate.peer, addresses=candidate.addresses))
         return True
 
     def attempts(self, peer: str) -> int:
@@ -154,6 +147,6 @@ class Contacts(dict[PeerId, Contact]):
 
     def sweep(self, now: Instant) -> None:
         """Drop old dial attempts and expired bans."""
-        lifetime_s = self._limits.record_lifetime_s
+        lifetime_s = self.limits.record_lifetime_s
         self._attempts = {key: a for key, a in self._attempts.items() if now - a.next_at < lifetime_s}
         self._excluded = {peer: until for peer, until in self._excluded.items() if until > now}

@@ -8,6 +8,7 @@ alive. Everywhere else only a record that is newer than the suspicion does, so n
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import islice
 
 from dcnr.config import Limits
@@ -33,29 +34,22 @@ ASKED_MOST = 50
 """Most indirect probes that a peer runs for others at a time."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Probing:
     """The SWIM failure detector of one peer. ``is_confirmed`` says whether a peer's addresses may be passed on to others."""
 
-    def __init__(
-        self,
-        *,
-        orchestrates: bool,
-        view: View,
-        contacts: Contacts,
-        is_confirmed: Callable[[ViewEntry], bool],
-        limits: Limits,
-        rng: SeededRandom,
-    ) -> None:
+    orchestrates: bool
+    view: View
+    contacts: Contacts
+    is_confirmed: Callable[[ViewEntry], bool]
+    limits: Limits
+    rng: SeededRandom
+
+    def __post_init__(self) -> None:
         self.suspicions = Suspicions()
         self.claims = Suspicions()
         """Unknown or dead peers whose records third parties have brought. They are probed, and only count as alive once they answer."""
         self.health = Health()
-        self._orchestrates = orchestrates
-        self._view = view
-        self._contacts = contacts
-        self._is_confirmed = is_confirmed
-        self._limits = limits
-        self._rng = rng
         self._probed: dict[PeerId, Instant] = {}
         """Linked peers that have not answered the failure detector's last probe yet, each with the time at which it was sent."""
         self._rotation: list[PeerId] = []
@@ -66,7 +60,7 @@ class Probing:
 
     def silent(self) -> int:
         """Returns the number of linked peers that are suspected to be dead."""
-        return sum(peer in self._contacts for peer in self.suspicions)
+        return sum(peer in self.contacts for peer in self.suspicions)
 
     # --- what happens ---------------------------------------------------------------------------------------
 
@@ -75,14 +69,14 @@ class Probing:
         self.suspicions.pop(peer, None)
         if peer in self._indirect_probes:
             (boot, sequence), _ = self._indirect_probes[peer]
-            self._contacts.send(peer, m.Probe(boot=boot, sequence=sequence))
+            self.contacts.send(peer, m.Probe(boot=boot, sequence=sequence))
 
     def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId | None = None) -> None:
         """Start or strengthen the suspicion that a peer is dead. ``accuser``: who suspects it, if not this peer itself."""
-        if not self._orchestrates and known.record.role == ORCHESTRATOR:
+        if not self.orchestrates and known.record.role == ORCHESTRATOR:
             return  # Orchestrators look after each other.
-        if self.suspicions.suspect(now, known, accuser or PeerId("")) and known.record.peer in self._contacts:
-            self._contacts.send(known.record.peer, m.Probe())
+        if self.suspicions.suspect(now, known, accuser or PeerId("")) and known.record.peer in self.contacts:
+            self.contacts.send(known.record.peer, m.Probe())
 
     def paused(self) -> None:
         """Discard the open probes after a pause of this process, because their answers may still wait to be read."""
@@ -110,13 +104,13 @@ class Probing:
     def asked(self, now: Instant, peer: PeerId, probe: m.Probe) -> ViewEntry | None:
         """Handle a request for an indirect probe. Returns a newer record of the suspect, if there is one."""
         place_of(probe.peer)
-        contacts, doubted = self._contacts, (probe.boot, probe.sequence)
-        known, linked = self._view.get(probe.peer), contacts.get(probe.peer)
-        if linked is not None and now - linked.heard_at <= self._limits.gossip_interval_s and self._orchestrates:
+        contacts, doubted = self.contacts, (probe.boot, probe.sequence)
+        known, linked = self.view.get(probe.peer), contacts.get(probe.peer)
+        if linked is not None and now - linked.heard_at <= self.limits.gossip_interval_s and self.orchestrates:
             contacts.send(peer, m.ProbeAnswer(peer=probe.peer))
         elif known is not None and not known.gone and known.record.age_order > doubted and now - known.born < NEWS_S:
             return known
-        elif self._orchestrates:
+        elif self.orchestrates:
             if known is not None and known.gone:
                 contacts.send(peer, m.PeerVersions(versions=(known.version(),)))
             elif known is not None:
@@ -128,7 +122,7 @@ class Probing:
                 contacts.send(probe.peer, m.Probe(boot=probe.boot, sequence=probe.sequence))
                 return None
             # As long as there are orchestrators, nobody else can make this peer dial an address.
-            trusted = known is not None and (self._is_confirmed(known) or not contacts.orchestrators)
+            trusted = known is not None and (self.is_confirmed(known) or not contacts.orchestrators)
             addresses = known.record.addresses if known is not None and trusted else ()
             if peer in contacts.orchestrators:
                 addresses = probe.addresses
@@ -152,7 +146,7 @@ class Probing:
 
     def _count_answers(self, now: Instant) -> None:
         for peer, asked_at in list(self._probed.items()):
-            contact = self._contacts.get(peer)
+            contact = self.contacts.get(peer)
             if contact is None:
                 del self._probed[peer]
                 continue
@@ -164,7 +158,7 @@ class Probing:
             contact.unanswered += 1
             if contact.unanswered < PATIENCE or contact.known is None:
                 self._probed[peer] = now
-                self._contacts.send(peer, m.Probe())
+                self.contacts.send(peer, m.Probe())
             else:
                 del self._probed[peer]
                 self.suspect(now, contact.known)
@@ -173,27 +167,27 @@ class Probing:
         """Ask other peers to probe those that are suspected, and mark as dead those that have stayed silent for enough rounds."""
         if not self.suspicions and not self.claims:
             return
-        contacts = self._contacts
+        contacts = self.contacts
         healthy = [peer for peer, contact in contacts.items() if not contact.unanswered]
-        most = PROBES_MOST + len(self._view) // 50
+        most = PROBES_MOST + len(self.view) // 50
         helping = min(max(most // max(len(self.suspicions), 1), 1), HELPERS)
         orchestrators = [peer for peer in healthy if peer in contacts.orchestrators]
-        if orchestrators and not self._orchestrates:
+        if orchestrators and not self.orchestrates:
             healthy, helping = orchestrators, 1
         for peer in list(islice(self.suspicions, most // helping)):
             suspicion = self.suspicions.pop(peer)
             if not suspicion.proven:
                 self.suspicions[peer] = suspicion  # It is examined again after the others.
-                self._ask(suspicion, self._rng.sample(healthy, helping))
+                self._ask(suspicion, self.rng.sample(healthy, helping))
                 continue
-            known = self._view.get(peer)
+            known = self.view.get(peer)
             if known is not None and known.record.age_order <= suspicion.known.record.age_order:
-                self._view.mark_dead(now, known)
+                self.view.mark_dead(now, known)
         for peer, claim in list(self.claims.items()):
             if claim.proven:
                 del self.claims[peer]
             else:
-                self._ask(claim, sorted(claim.accusers & contacts.keys()) + self._rng.sample(healthy, 1))
+                self._ask(claim, sorted(claim.accusers & contacts.keys()) + self.rng.sample(healthy, 1))
 
     def _ask(self, suspicion: Suspicion, helpers: list[PeerId]) -> None:
         """Probe a suspect directly and through ``helpers``. Without a helper nothing counts: an isolated peer cannot tell who is gone."""
@@ -202,22 +196,22 @@ class Probing:
         if not others:
             return
         suspicion.asked += 1
-        if record.peer in self._contacts:
-            self._contacts.send(record.peer, m.Probe())
+        if record.peer in self.contacts:
+            self.contacts.send(record.peer, m.Probe())
             if suspicion.asked == 1:
                 return
         boot, sequence = record.age_order
         # Without addresses, only its neighbours can answer.
-        addresses = record.addresses if self._is_confirmed(suspicion.known) else ()
+        addresses = record.addresses if self.is_confirmed(suspicion.known) else ()
         probe = m.Probe(peer=record.peer, boot=boot, sequence=sequence, addresses=addresses)
         for helper in others:
-            self._contacts.send(helper, probe)
+            self.contacts.send(helper, probe)
 
     def _probe_next(self, now: Instant) -> None:
         """Probe one linked peer, in turn. PNodes leave the orchestrators, which have many links, to each other."""
-        contacts = self._contacts
+        contacts = self.contacts
         if not self._rotation:
-            self._rotation = self._rng.sample_all(list(contacts) if self._orchestrates else contacts.pnodes())
+            self._rotation = self.rng.sample_all(list(contacts) if self.orchestrates else contacts.pnodes())
         while self._rotation:
             peer = self._rotation.pop()
             if peer in contacts and peer not in self._probed and peer not in self.suspicions:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from dataclasses import dataclass
 
 from dcnr.ids import PeerId, is_temporary
 from dcnr.machine import Instant, Knock, Knocked, LinkUp
@@ -25,34 +26,23 @@ from dcnr.protocol import messages as m
 from dcnr.session.tokens import SECRET_BYTES_MOST
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class PNodes:
     """Keeps the roster current, and notifies sessions, replicas and audits when a PNode is lost or comes back. ``own``: this orchestrator's
     descriptor. ``ledger``, ``admissions`` and ``operators`` exist only in a community."""
 
-    def __init__(
-        self,
-        *,
-        effects: Effects,
-        own: m.Descriptor,
-        ledger: StoredLedger | None,
-        sessions: Sessions,
-        serving: Serving,
-        models: ServedModels,
-        auditors: Auditors,
-        homes: Homes,
-        admissions: Admissions | None,
-        operators: Operators | None,
-    ) -> None:
-        self._effects = effects
-        self._own = own
-        self._ledger = ledger
-        self._sessions = sessions
-        self._serving = serving
-        self._models = models
-        self._auditors = auditors
-        self._homes = homes
-        self._admissions = admissions
-        self._operators = operators
+    effects: Effects
+    own: m.Descriptor
+    ledger: StoredLedger | None
+    sessions: Sessions
+    serving: Serving
+    models: ServedModels
+    auditors: Auditors
+    homes: Homes
+    admissions: Admissions | None
+    operators: Operators | None
+
+    def __post_init__(self) -> None:
         self._early: dict[PeerId, LinkUp] = {}
         """Links with PNodes that have not registered yet, because this orchestrator has dialled them."""
         self.others: tuple[str, ...] = ()
@@ -61,9 +51,9 @@ class PNodes:
     # --- registration and links ------------------------------------------------------------------------------
 
     def register(self, request: int, message: m.Register, local: bool) -> None:
-        effects = self._effects
+        effects = self.effects
         descriptor, capabilities = message.descriptor, message.capabilities
-        if (refusal := unfit(message, self._effects.limits)) is not None:
+        if (refusal := unfit(message, self.effects.limits)) is not None:
             effects.respond(request, refusal)
             return
         known = effects.nodes.get(descriptor.peer)
@@ -85,7 +75,7 @@ class PNodes:
                 pulse=Pulse(heard_at=effects.now),
                 secret=message.secret[:SECRET_BYTES_MOST],
                 memory_free_bytes=capabilities.memory_bytes,
-                quarantine="" if self._ledger is None else self._ledger.quarantined(descriptor.peer, effects.unix_s()),
+                quarantine="" if self.ledger is None else self.ledger.quarantined(descriptor.peer, effects.unix_s()),
             )
             effects.emit(
                 "pnode_registered",
@@ -107,11 +97,11 @@ class PNodes:
             if before.addresses != descriptor.addresses:
                 self._tell_addresses(known)
         effects.nodes[descriptor.peer].local = local
-        if self._operators is not None:
-            self._operators.registered(descriptor.peer)
+        if self.operators is not None:
+            self.operators.registered(descriptor.peer)
         interval_s = effects.limits.heartbeat_interval_s
         effects.respond(
-            request, m.Registered(descriptor=self._own, heartbeat_interval_s=interval_s, passes_weights=True)
+            request, m.Registered(descriptor=self.own, heartbeat_interval_s=interval_s, passes_weights=True)
         )
         if (early := self._early.pop(descriptor.peer, None)) is not None:
             self.link_up(early)
@@ -119,7 +109,7 @@ class PNodes:
     def _tell_addresses(self, moved: Node) -> None:
         """Tell the PNodes that share a session with another one how they reach it now."""
         message = m.NewAddresses(peer=moved.descriptor.peer, addresses=moved.descriptor.addresses)
-        for peer, node in self._effects.nodes.items():
+        for peer, node in self.effects.nodes.items():
             # PNodes of the first release, which have no node types, would close the link.
             if (
                 node.usable
@@ -127,35 +117,35 @@ class PNodes:
                 and node.capabilities.node_types
                 and node.reserved.keys() & moved.reserved
             ):
-                self._effects.send(peer, message)
+                self.effects.send(peer, message)
 
     def link_up(self, event: LinkUp) -> None:
-        node = self._effects.nodes.get(event.peer)
+        node = self.effects.nodes.get(event.peer)
         if event.role != "pnode":
             return
         if node is None or node.descriptor.incarnation != event.incarnation:
             self._early[event.peer] = event
             return
         if not node.linked:
-            node.linked_at = self._effects.now
+            node.linked_at = self.effects.now
         node.linked = True
-        node.pulse.heard_at = self._effects.now
-        if self._admissions is not None:
-            self._admissions.tell((event.peer,))
-        if self.others or self._sessions.succession.statement:
+        node.pulse.heard_at = self.effects.now
+        if self.admissions is not None:
+            self.admissions.tell((event.peer,))
+        if self.others or self.sessions.succession.statement:
             self._tell_orchestrators(event.peer)
         self._tell_quarantine(event.peer, node)
         node.pulse.down_since = None
-        self._auditors.link_up(event.peer)
+        self.auditors.link_up(event.peer)
         if not node.hung:
             self._returned(event.peer, node)
 
     def link_down(self, peer: PeerId) -> None:
         self._early.pop(peer, None)
-        node = self._effects.nodes.get(peer)
+        node = self.effects.nodes.get(peer)
         if node is not None and node.linked:
             node.linked = False
-            node.pulse.down_since = self._effects.now
+            node.pulse.down_since = self.effects.now
             self._knock(node)
 
     def _knock(self, node: Node) -> None:
@@ -166,7 +156,7 @@ class PNodes:
         if not all(_is_loopback(address) for address in node.descriptor.addresses):
             return
         node.knocking = True
-        self._effects.out.append(
+        self.effects.out.append(
             Knock(
                 peer=node.descriptor.peer,
                 incarnation=node.descriptor.incarnation,
@@ -176,7 +166,7 @@ class PNodes:
         )
 
     def knocked(self, event: Knocked) -> None:
-        node = self._effects.nodes.get(event.peer)
+        node = self.effects.nodes.get(event.peer)
         if node is None or node.descriptor.incarnation != event.incarnation:
             return
 
@@ -185,7 +175,7 @@ class PNodes:
             self._knock(node)
 
         # A process that ends closes its sockets one after the other, so its port may be closed a little later.
-        self._effects.after(self._effects.limits.knock_interval_s, again)
+        self.effects.after(self.effects.limits.knock_interval_s, again)
         if event.refused and not (node.linked or node.gone):
             self._lost(event.peer, "its link closed and its port refuses connections")
 
@@ -195,21 +185,21 @@ class PNodes:
         if node.gone:
             # It counted as lost and is back: what it held is invalid, and the answer to its next heartbeat will say so.
             node.gone = False
-            self._effects.emit("pnode_back", None, {"peer": peer})
-        for owner in self._sessions.oldest_first():
+            self.effects.emit("pnode_back", None, {"peer": peer})
+        for owner in self.sessions.oldest_first():
             owner.node_up(peer, node)
-        for message in self._sessions.deleted.values():
-            self._effects.send(peer, message)  # It may have states of a session that was deleted while it was away.
-        self._serving.node_up(peer)
-        self._models.reconcile()
+        for message in self.sessions.deleted.values():
+            self.effects.send(peer, message)  # It may have states of a session that was deleted while it was away.
+        self.serving.node_up(peer)
+        self.models.reconcile()
 
     def quarantine_changed(self, peer: PeerId, reason: str) -> None:
-        self._effects.emit("quarantined" if reason else "quarantine_ended", None, {"peer": peer, "reason": reason})
-        node = self._effects.nodes.get(peer)
+        self.effects.emit("quarantined" if reason else "quarantine_ended", None, {"peer": peer, "reason": reason})
+        node = self.effects.nodes.get(peer)
         if node is None:
             return
         if node.usable and node.quarantine and not reason:
-            self._effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=0.0))
+            self.effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=0.0))
         node.quarantine = reason
         if node.usable:
             self._tell_quarantine(peer, node)
@@ -217,53 +207,53 @@ class PNodes:
             self._usable_again(peer)
 
     def _usable_again(self, peer: PeerId) -> None:
-        self._sessions.place_if_waiting()
-        for owner in self._sessions.oldest_first():
+        self.sessions.place_if_waiting()
+        for owner in self.sessions.oldest_first():
             owner.strategy.invite(peer)
 
     def _tell_quarantine(self, peer: PeerId, node: Node) -> None:
-        if node.quarantine and self._ledger is not None:
-            self._effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=self._ledger.left_s(peer)))
+        if node.quarantine and self.ledger is not None:
+            self.effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=self.ledger.left_s(peer)))
 
     def _tell_of_rival(self, peer: PeerId, node: Node, rival: m.HomeCopied) -> None:
         """Reports that two processes have the same identity, here and in the logs of both."""
         node.rival = None
         reason = "a process with a copy of this PNode's home folder was refused: start it with its own --home"
         data = {"peer": peer, "refused_host": rival.hostname, "refused_at": ",".join(rival.addresses), "reason": reason}
-        self._effects.emit("home_copied", None, data)
-        self._effects.send(peer, rival)
+        self.effects.emit("home_copied", None, data)
+        self.effects.send(peer, rival)
 
     def find_lost(self) -> None:
         """Declares PNodes lost that were silent or disconnected for too long, and forgets those that have long been gone."""
-        for peer, node in list(self._effects.nodes.items()):
+        for peer, node in list(self.effects.nodes.items()):
             if node.gone:
-                silent_s = self._effects.now - node.pulse.heard_at
-                placed = any(owner.active and peer in owner.hosts() for owner in self._sessions.owners.values())
-                if silent_s > self._effects.limits.node_forgotten_s and not placed:
-                    del self._effects.nodes[peer]
-                    self._effects.nodes.computed.pop(peer, None)
+                silent_s = self.effects.now - node.pulse.heard_at
+                placed = any(owner.active and peer in owner.hosts() for owner in self.sessions.owners.values())
+                if silent_s > self.effects.limits.node_forgotten_s and not placed:
+                    del self.effects.nodes[peer]
+                    self.effects.nodes.computed.pop(peer, None)
                 continue
-            if node.pulse.colour(self._effects.now, self._effects.limits) is Colour.RED:
-                silent_ms = round(1000 * (self._effects.now - node.pulse.heard_at))
+            if node.pulse.colour(self.effects.now, self.effects.limits) is Colour.RED:
+                silent_ms = round(1000 * (self.effects.now - node.pulse.heard_at))
                 closed = node.pulse.down_since is not None
                 reason = "its link closed and was not opened again" if closed else f"silent for {silent_ms} ms"
                 self._lost(peer, reason)
-        self._serving.expire()
+        self.serving.expire()
 
     def _lost(self, peer: PeerId, reason: str) -> None:
-        node = self._effects.nodes[peer]
+        node = self.effects.nodes[peer]
         if not node.leaving:
-            self._effects.nodes.lost(peer)
+            self.effects.nodes.lost(peer)
         node.gone = True
         heard_at = node.pulse.heard_at
         node.reserved, node.servings = {}, ()
-        contributed = any(owner.strategy.computes(peer) for owner in self._sessions.owners.values())
-        self._effects.emit("pnode_gone", None, {"peer": peer, "reason": reason, "contributed": contributed})
-        for owner in self._sessions.oldest_first():
+        contributed = any(owner.strategy.computes(peer) for owner in self.sessions.owners.values())
+        self.effects.emit("pnode_gone", None, {"peer": peer, "reason": reason, "contributed": contributed})
+        for owner in self.sessions.oldest_first():
             owner.node_lost(peer, heard_at, reason)
-        self._serving.node_lost(peer)
-        self._models.reconcile()
-        self._auditors.node_lost(peer)
+        self.serving.node_lost(peer)
+        self.models.reconcile()
+        self.auditors.node_lost(peer)
 
     # --- messages -------------------------------------------------------------------------------------------
 
@@ -289,49 +279,49 @@ class PNodes:
         self._tell_quarantine(peer, node)
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
-        node.home_problem = message.home_problem[: self._effects.limits.address_characters]
+        node.home_problem = message.home_problem[: self.effects.limits.address_characters]
         for inventory in message.inventory[:1]:
-            self._homes.heard(peer, node, inventory)
+            self.homes.heard(peer, node, inventory)
         for restart in message.restart[:1]:
             self._report_restart(peer, node, restart)
         since = node.unreachable
-        node.unreachable = {p: since.get(p, self._effects.now) for p in message.unreachable}
+        node.unreachable = {p: since.get(p, self.effects.now) for p in message.unreachable}
         for other, reason in zip(message.unreachable, message.reasons, strict=False):
-            node.obstacles[other] = self._effects.now, reason[: self._effects.limits.address_characters * 4]
+            node.obstacles[other] = self.effects.now, reason[: self.effects.limits.address_characters * 4]
         # A pause excuses undelivered data, so a PNode must not claim one and still get work.
         if node.leaving != (leaving := message.leaving or message.paused):
             node.leaving = leaving
             # Programs know this event by its name.
-            self._effects.emit("leaving" if node.leaving else "of_use_again", None, {"peer": peer})
+            self.effects.emit("leaving" if node.leaving else "of_use_again", None, {"peer": peer})
             if not node.leaving:
                 self._usable_again(peer)
         node.tasks_done = sum(p.tasks_done for p in message.progress)
         if message.lines:
-            self._effects.nodes.measured(peer, message.lines)
-            if self._own.peer in node.links:
-                node.latency_s = node.links[self._own.peer].round_trip_s
+            self.effects.nodes.measured(peer, message.lines)
+            if self.own.peer in node.links:
+                node.latency_s = node.links[self.own.peer].round_trip_s
         states, node.servings = _states(node), message.servings
         before, node.foreign_bytes = node.foreign_bytes, sum(serving.reserved_bytes for serving in message.servings)
         for progress in message.progress:
-            owner = self._sessions.owners.get(progress.session)
-            if progress.owner not in ("", self._own.peer) and not (owner is not None and owner.active):
+            owner = self.sessions.owners.get(progress.session)
+            if progress.owner not in ("", self.own.peer) and not (owner is not None and owner.active):
                 # Memory of a session that was taken over is not foreign, even before that is known here.
                 node.foreign_bytes += progress.reserved_bytes
             if owner is not None:
                 owner.reported_by(peer)
-            elif not is_temporary(progress.session) and not self._sessions.reading:
-                self._sessions.hosted(peer, progress.session)
+            elif not is_temporary(progress.session) and not self.sessions.reading:
+                self.sessions.hosted(peer, progress.session)
         if node.foreign_bytes < before:
-            self._sessions.place_if_waiting()
+            self.sessions.place_if_waiting()
         if _states(node) != states:
-            self._models.reconcile()
+            self.models.reconcile()
 
     def _report_restart(self, peer: PeerId, node: Node, restart: m.WorkerRestart) -> None:
         """Emits a worker restart once, although heartbeats repeat it. Rate-limited, so that a PNode cannot flood a session's followers."""
-        effects, (reported, next_at) = self._effects, node.restart
+        effects, (reported, next_at) = self.effects, node.restart
         if restart.number > reported and effects.now >= next_at:
             node.restart = restart.number, Instant(effects.now + effects.limits.red_after_s)
-            session = restart.session if restart.session in self._sessions.owners else None
+            session = restart.session if restart.session in self.sessions.owners else None
             reason = restart.reason[: effects.limits.address_characters]
             effects.emit("worker_restarted", session, {"peer": peer, "reason": reason})
 
@@ -339,7 +329,7 @@ class PNodes:
         """Why a PNode counts as lost despite its heartbeats: its volunteer has paused it, or a task runs far too long. '' = it computes."""
         if heartbeat.stopped:
             return "its owner has paused it, and no other PNode had room for what it hosted"
-        limits = self._effects.limits
+        limits = self.effects.limits
         for progress in heartbeat.progress:
             most_s = max(limits.task_age_factor * progress.task_usual_s, limits.task_age_floor_s)
             if progress.task_age_s > most_s:
@@ -350,54 +340,52 @@ class PNodes:
         """Tell the PNodes where the other orchestrators are."""
         if addresses != self.others:
             self.others = addresses
-            for peer, node in self._effects.nodes.items():
+            for peer, node in self.effects.nodes.items():
                 if node.usable:
                     self._tell_orchestrators(peer)
 
     def _tell_orchestrators(self, peer: PeerId) -> None:
-        self._effects.send(
-            peer, m.Orchestrators(addresses=self.others, continuation=self._sessions.succession.statement)
-        )
+        self.effects.send(peer, m.Orchestrators(addresses=self.others, continuation=self.sessions.succession.statement))
 
     def recall(self, message: m.RecallStates) -> m.Recalling:
         """Asks the PNodes to upload states that the store has lost. States are named by their hashes, so anybody may send them."""
-        session = self._sessions.find(message.session).id
-        token = self._effects.token(f"objects/{session}/write")
+        session = self.sessions.find(message.session).id
+        token = self.effects.token(f"objects/{session}/write")
         # PNodes of the first release, which have no node types, would close the link.
-        asked = [peer for peer, node in self._effects.nodes.items() if node.usable and node.capabilities.node_types]
+        asked = [peer for peer, node in self.effects.nodes.items() if node.usable and node.capabilities.node_types]
         for peer in asked:
-            self._effects.send(peer, m.RecallStates(session=session, objects=message.objects, token=token))
+            self.effects.send(peer, m.RecallStates(session=session, objects=message.objects, token=token))
         return m.Recalling(pnodes=len(asked))
 
     # --- queries --------------------------------------------------------------------------------------------
 
     def addresses_of(self, peer: PeerId) -> tuple[str, ...]:
         """The addresses with which a PNode has registered, as checked by the server."""
-        node = self._effects.nodes.get(peer)
+        node = self.effects.nodes.get(peer)
         return () if node is None else node.descriptor.addresses
 
     def relays(self) -> tuple[str, ...]:
         """Addresses of the PNodes that relay connections."""
         return tuple(
             next(address for address in node.descriptor.addresses if "/" not in address)
-            for node in self._effects.nodes.values()
+            for node in self.effects.nodes.values()
             if node.usable and node.descriptor.relay and any("/" not in a for a in node.descriptor.addresses)
         )
 
     def idle(self, peer: PeerId, *, group: bool = False) -> str:
         """Why sessions do not use a PNode (:func:`~dcnr.orchestrator.idleness.why_idle`); '' if the PNode is unknown."""
-        node = self._effects.nodes.get(peer)
+        node = self.effects.nodes.get(peer)
         if node is None:
             return ""
-        reason = why_idle(peer, node, self._sessions.owners.values(), self._models.sizes(), group=group)
-        if peer in self._effects.nodes.distrusted and not (reason or group or node.quarantine):
+        reason = why_idle(peer, node, self.sessions.owners.values(), self.models.sizes(), group=group)
+        if peer in self.effects.nodes.distrusted and not (reason or group or node.quarantine):
             return "not used to serve models at the moment, because its results differ from those of others"
         return reason
 
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
         hosted = [
             f"{owner.id}/{v}"
-            for owner in self._sessions.owners.values()
+            for owner in self.sessions.owners.values()
             if (owner.active and owner.phase is not Phase.WAITING) or owner.phase is Phase.FOLLOWED
             for v, host in owner.state.placement.items()
             if any(
@@ -405,9 +393,9 @@ class PNodes:
                 for s in (host, owner.state.standbys.get(host.peer, host))
             )
         ]
-        colour = Colour.GONE if node.gone else node.pulse.colour(self._effects.now, self._effects.limits)
-        excluded = self._effects.community is not None and self._effects.community.has_excluded(peer, node.invite)
-        upload = self._effects.nodes.upload_speed(peer)
+        colour = Colour.GONE if node.gone else node.pulse.colour(self.effects.now, self.effects.limits)
+        excluded = self.effects.community is not None and self.effects.community.has_excluded(peer, node.invite)
+        upload = self.effects.nodes.upload_speed(peer)
         idle = ""
         if not hosted and not node.gone:
             idle = f"not used, because {node.home_problem}" if node.home_problem else self.idle(peer)
@@ -415,7 +403,7 @@ class PNodes:
             descriptor=node.descriptor,
             capabilities=node.capabilities,
             colour=colour.value,
-            silent_s=self._effects.now - node.pulse.heard_at,
+            silent_s=self.effects.now - node.pulse.heard_at,
             memory_free_bytes=node.memory_free_bytes,
             vnodes=tuple(hosted) if not node.gone else (),
             tasks_done=node.tasks_done,
@@ -423,29 +411,29 @@ class PNodes:
             unreachable=tuple(
                 m.CannotReach(peer=other, reason=reason)
                 for other, (at, reason) in node.obstacles.items()
-                if self._effects.now - at < self._effects.limits.pair_memory_s
+                if self.effects.now - at < self.effects.limits.pair_memory_s
             ),
             quarantine=node.quarantine,
-            quarantine_s=self._ledger.left_s(peer) if self._ledger is not None else 0.0,
+            quarantine_s=self.ledger.left_s(peer) if self.ledger is not None else 0.0,
             operator=node.operator,
-            untrusted=excluded or not trusts(self._effects, node),
+            untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,
             servings=node.servings,
             contributions=tuple(
                 state
-                for owner in self._sessions.owners.values()
+                for owner in self.sessions.owners.values()
                 if owner.running and (state := owner.strategy.describe(peer)) is not None
             ),
             paused=node.paused and node.linked,
             upload_bytes_per_s=upload.bytes_per_s,
             upload_source=upload.source,
-            computed_flops=self._effects.nodes.computed.get(peer, 0.0),
+            computed_flops=self.effects.nodes.computed.get(peer, 0.0),
             idle=idle,
         )
 
     def find(self, name: str) -> PeerId:
         """Find a connected PNode by id or unique prefix of an id. Raises :class:`UnknownName`."""
-        here = [peer for peer, node in self._effects.nodes.items() if node.usable]
+        here = [peer for peer, node in self.effects.nodes.items() if node.usable]
         return PeerId(find_id(name, here, "PNode", "dcnr nodes"))
 
 

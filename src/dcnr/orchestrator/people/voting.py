@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import Refused
@@ -21,59 +22,50 @@ _DRAWS = 200
 """Held-out prompts that are tried for a ballot: twice the largest quota."""
 
 
+@dataclass(eq=False, repr=False)
 class Voting:
     """The handlers of requests about votes. ``person`` is the id of an authenticated person."""
 
-    def __init__(
-        self,
-        effects: Effects,
-        votes: StoredLog[Votes],
-        directory: StoredLog[Directory],
-        submissions: StoredSubmissions,
-        releases: StoredReleases,
-    ) -> None:
-        self._effects = effects
-        self._votes = votes
-        self._directory = directory
-        self._submissions = submissions
-        self._releases = releases
+    effects: Effects
+    votes: StoredLog[Votes]
+    directory: StoredLog[Directory]
+    submissions: StoredSubmissions
+    releases: StoredReleases
 
     async def _electorate(self) -> list[str]:
         """All people; without a community, the owner as long as nobody was added."""
-        return list((await self._directory.fresh()).people) or [OWNER] * (self._effects.community is None)
+        return list((await self.directory.fresh()).people) or [OWNER] * (self.effects.community is None)
 
     async def check_opening(self, quota: int) -> None:
         """Raises :class:`~dcnr.errors.DCNRError` if no vote can be opened now, so that no candidate is frozen in vain."""
-        await self._releases.fresh()
-        self._releases.find(CURRENT)
-        (await self._votes.fresh()).check_opening(await self._electorate(), quota)
+        await self.releases.fresh()
+        self.releases.find(CURRENT)
+        (await self.votes.fresh()).check_opening(await self._electorate(), quota)
 
     async def open(self, message: m.OpenVote) -> dict[str, Any]:
-        await self._releases.fresh()
-        candidate, current = self._releases.find(message.candidate), self._releases.find(CURRENT)
+        await self.releases.fresh()
+        candidate, current = self.releases.find(message.candidate), self.releases.find(CURRENT)
         for release in (candidate, current):
             if not release.reads:
                 raise Refused(f"a vote compares the answers of two language models, but {release.name!r} reads no text")
-        electorate, unix_s = await self._electorate(), self._effects.unix_s()
-        votes = await self._votes.commit(
-            lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s)
-        )
+        electorate, unix_s = await self._electorate(), self.effects.unix_s()
+        votes = await self.votes.commit(lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s))
         return self._tally(votes.find(0), "")
 
     async def close(self) -> dict[str, Any]:
-        await self._releases.fresh()
-        return self._tally((await self._votes.commit(Votes.close)).find(0), "")
+        await self.releases.fresh()
+        return self._tally((await self.votes.commit(Votes.close)).find(0), "")
 
     async def tally(self, number: int, person: str, *, ballots: bool) -> dict[str, Any]:
-        await self._releases.fresh()
-        vote = (await self._votes.fresh()).find(number)
+        await self.releases.fresh()
+        vote = (await self.votes.fresh()).find(number)
         return self._tally(vote, person) | ({"ballots": vote.published()} if ballots else {})
 
     def _tally(self, vote: Vote, person: str) -> dict[str, Any]:
         """Returns the tally, and for a ``person`` also that person's ballots."""
-        names = {id: self._releases.named(id) for id in (vote.candidate, vote.current)}
+        names = {id: self.releases.named(id) for id in (vote.candidate, vote.current)}
         candidate, current = (id[:12] if release is None else release.name for id, release in names.items())
-        present = self._releases.named(CURRENT)
+        present = self.releases.named(CURRENT)
         own = {
             "ballots": vote.published(person) if person else [],
             "left": vote.left_for(person),
@@ -82,14 +74,14 @@ class Voting:
         return vote.summary() | {
             "candidate": candidate,
             "current": current,
-            "promoted": self._releases.was_current(vote.candidate),
+            "promoted": self.releases.was_current(vote.candidate),
             "outdated": present is None or present.id not in names,
             **({"own": own} if person else {}),
         }
 
     async def prepare(self, person: str, message: m.PrepareBallot) -> m.BallotPrepared:
         """Checks that a ballot would count, before two answers are generated for it. Raises :class:`Refused`."""
-        vote = (await self._votes.fresh()).find(0)
+        vote = (await self.votes.fresh()).find(0)
         if obstacle := vote.obstacle(person, message.question):
             raise Refused(obstacle)
         question, prompt = message.question, b""
@@ -102,10 +94,10 @@ class Voting:
 
     async def _held_out(self, vote: Vote, person: str) -> RatedExample:
         """Draws a held-out example on whose question the person has not voted."""
-        pool = [one.id for one in (await self._submissions.fresh()).held_out if one.status == APPROVED]
-        start = int(self._effects.draw_key(), 16) % max(len(pool), 1)
+        pool = [one.id for one in (await self.submissions.fresh()).held_out if one.status == APPROVED]
+        start = int(self.effects.draw_key(), 16) % max(len(pool), 1)
         for id in (pool[start:] + pool[:start])[:_DRAWS]:
-            text = await self._submissions.text(id)
+            text = await self.submissions.text(id)
             if text is not None and not vote.obstacle(person, (example := RatedExample.from_bytes(text)).turns[-1]):
                 return example
         raise Refused(f"there is no {'further ' * bool(pool)}held-out question: ask one of your own")
@@ -114,6 +106,6 @@ class Voting:
         ballot = Ballot(
             id=message.receipt, person=person, question=message.question, pick=message.pick, candidate=message.candidate
         )
-        vote = (await self._votes.commit(lambda votes: votes.cast(message.vote, ballot))).find(message.vote)
-        await self._releases.fresh()
+        vote = (await self.votes.commit(lambda votes: votes.cast(message.vote, ballot))).find(message.vote)
+        await self.releases.fresh()
         return self._tally(vote, person)

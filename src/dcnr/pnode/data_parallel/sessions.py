@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
@@ -20,44 +21,34 @@ from dcnr.protocol import messages as m
 from dcnr.session.shards import exchanged_bytes, trained_values
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ContributorSessions(dict[SessionId, ContributorSession]):
     """This PNode's contributors, by session. It accepts or refuses their tickets, and routes messages and events to them."""
 
-    def __init__(
-        self,
-        *,
-        processes: ModelProcessManager,
-        ids: Ids,
-        limits: Limits,
-        out: list[Effect],
-        flows: Flows,
-        fence: Fence,
-        free_bytes: Callable[[], int],
-        forbids: Callable[[NetworkId, DatasetId], str],
-        identity: SumSigner | None,
-    ) -> None:
-        """``free_bytes`` returns the unreserved memory. ``forbids`` returns why the charter forbids a session, or ''."""
-        super().__init__()
+    processes: ModelProcessManager
+    ids: Ids
+    limits: Limits
+    out: list[Effect]
+    flows: Flows
+    fence: Fence
+    free_bytes: Callable[[], int]
+    """Returns the unreserved memory."""
+    forbids: Callable[[NetworkId, DatasetId], str]
+    """Returns why the charter forbids a session, or ''."""
+    identity: SumSigner | None
+
+    def __post_init__(self) -> None:
         self.now = Instant(0.0)
-        self._processes = processes
-        self._ids = ids
-        self._limits = limits
-        self._out = out
-        self._flows = flows
-        self._fence = fence
-        self._free_bytes = free_bytes
-        self._forbids = forbids
-        self._identity = identity
         self.reserve_disk: Callable[[SessionId, int], str] = lambda session, size_bytes: ""
         """Reserves bytes in the home for a session. Returns why the disk limit has no room for them, or ''."""
 
     def take(self, ticket: m.Contribute, away: str) -> None:
         """Accepts, renews or refuses a contributor's ticket. ``away`` says why this PNode accepts no new work; '' = it does."""
         session, known = ticket.session, self.get(ticket.session)
-        if self._fence.refuses(ticket.owner, session, ticket.epoch) or (known and known.ticket.epoch > ticket.epoch):
+        if self.fence.refuses(ticket.owner, session, ticket.epoch) or (known and known.ticket.epoch > ticket.epoch):
             return
         if known is not None and not known.refusal:
-            if self._processes.worker_of(known.ticket.numeric_class) == self._processes.worker_of(ticket.numeric_class):
+            if self.processes.worker_of(known.ticket.numeric_class) == self.processes.worker_of(ticket.numeric_class):
                 known.renew(ticket)
                 return
             known.end()  # The session has moved to another numeric class.
@@ -66,25 +57,25 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         try:
             contributor = ContributorSession(
                 ticket,
-                processes=self._processes,
-                ids=self._ids,
-                limits=self._limits,
-                out=self._out,
-                flows=Flows(beside=self._flows),
+                processes=self.processes,
+                ids=self.ids,
+                limits=self.limits,
+                out=self.out,
+                flows=Flows(beside=self.flows),
                 now=lambda: self.now,
-                identity=self._identity,
+                identity=self.identity,
             )
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the ticket cannot be used: {error}"
         else:
-            missing = max(contributor.fit(self._free_bytes()), 0)
+            missing = max(contributor.fit(self.free_bytes()), 0)
             reason = "" if contributor.updates else away
-            reason = reason or self._forbids(contributor.record.network, contributor.record.dataset)
+            reason = reason or self.forbids(contributor.record.network, contributor.record.dataset)
             if not reason and not contributor.updates:
                 reason = self.reserve_disk(session, exchanged_bytes(trained_values(contributor.network)))
             if not reason and missing:
                 reason = f"it needs {mb(contributor.reserved_bytes)} of memory, and {mb(contributor.reserved_bytes - missing)} are free"
-                reason += f"; {self._processes.group.advice()}"
+                reason += f"; {self.processes.group.advice()}"
         if reason:
             refusal = m.Contribution(
                 session=session,
@@ -97,7 +88,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
                 refusal=reason,
                 missing_bytes=missing,
             )
-            self._out.append(Send(peer=ticket.owner, message=refusal))
+            self.out.append(Send(peer=ticket.owner, message=refusal))
             return
         self[session] = contributor
         contributor.renew(ticket)
@@ -108,11 +99,11 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             contributor.work(message)
 
     def exchange(self, peer: PeerId, message: m.Exchange) -> None:
-        contributor, process = self.get(message.session), self._processes.current
-        if self._fence.refuses(peer, message.session, message.epoch):
+        contributor, process = self.get(message.session), self.processes.current
+        if self.fence.refuses(peer, message.session, message.epoch):
             return
         if message.unused and process is not None and process.session == message.session:
-            self._out.append(Delete(session=tasks.shared(message.session), objects=message.unused))
+            self.out.append(Delete(session=tasks.shared(message.session), objects=message.unused))
         if (
             contributor is not None
             and not contributor.refusal

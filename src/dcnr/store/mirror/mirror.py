@@ -40,30 +40,21 @@ class _Lane:
     copied_bytes: int = 0
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Mirror:
     """Replicates ``store``, which ``source`` describes, to ``url`` in the background. ``post`` gets events for the orchestrator.
     ``unix_s``: the wall clock, for display. ``tell`` gets a warning when the copying stops, and when it resumes."""
 
-    def __init__(
-        self,
-        *,
-        store: Store,
-        source: markers.PrimaryStore,
-        url: str,
-        open: OpenStore,
-        limits: Limits,
-        post: Callable[[Event], None],
-        unix_s: Callable[[], float],
-        tell: Callable[[str], None],
-    ) -> None:
-        self.url = url
-        self._store = store
-        self._source = source
-        self._open = open
-        self._limits = limits
-        self._post = post
-        self._unix_s = unix_s
-        self._tell = tell
+    store: Store
+    source: markers.PrimaryStore
+    url: str
+    open: OpenStore
+    limits: Limits
+    post: Callable[[Event], None]
+    unix_s: Callable[[], float]
+    tell: Callable[[str], None]
+
+    def __post_init__(self) -> None:
         self._work = _Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
         self._lanes = {
             "community": _Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,)),
@@ -82,7 +73,7 @@ class Mirror:
         """Try briefly to open the mirror. Raises :class:`UsageError` if the place cannot be the mirror, and ``ContinuedElsewhere``."""
         self._create = create
         try:
-            async with asyncio.timeout(self._limits.store_open_s):
+            async with asyncio.timeout(self.limits.store_open_s):
                 await self._opened()
         except TimeoutError:
             self._stop(self._work, f"{self.url} does not answer")
@@ -91,12 +82,12 @@ class Mirror:
 
     def _stop(self, lane: _Lane, reason: str) -> None:
         if not self._stopped:
-            self._tell(f"the mirror gets nothing for now: {reason}")
+            self.tell(f"the mirror gets nothing for now: {reason}")
         self._stopped.add(lane)
 
     def _resume(self, lane: _Lane) -> None:
         if self._stopped == {lane}:
-            self._tell("the mirror gets copies again")
+            self.tell("the mirror gets copies again")
         self._stopped.discard(lane)
 
     async def _opened(self) -> Store:
@@ -107,10 +98,10 @@ class Mirror:
         return await asyncio.shield(self._opening)
 
     async def _claimed(self) -> Store:
-        mirror = await self._open(self.url, self._create)
+        mirror = await self.open(self.url, self._create)
         if self._create:
-            await markers.claim(mirror, self._source)
-        elif not await markers.is_copy(mirror, self._source.stores):
+            await markers.claim(mirror, self.source)
+        elif not await markers.is_copy(mirror, self.source.stores):
             raise StoreUnavailable(f"{self.url} is not the mirror of this store any more: name one with --mirror")
         self._create = False  # A folder that is missing later may be on a disk that is not mounted.
         return mirror
@@ -121,7 +112,7 @@ class Mirror:
         try:
             await asyncio.gather(*lanes)
         except markers.ContinuedElsewhere:
-            self._post(StoreContinued())
+            self.post(StoreContinued())
         finally:
             for task in (*lanes, self._opening):
                 if task is not None:
@@ -136,11 +127,11 @@ class Mirror:
             except DCNRError as error:
                 self._stop(lane, str(error))
                 self._ended(lane, str(error))
-            await self._pause(lane, self._limits.mirror_interval_s)
+            await self._pause(lane, self.limits.mirror_interval_s)
 
     async def _rounds(self, lane: _Lane, mirror: Store) -> None:
         now = asyncio.get_running_loop().time
-        copier = Copier(self._store, mirror, lane.prefixes, self._hold, without=lane.without, limits=self._limits)
+        copier = Copier(self.store, mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits)
         listed_at, before, listing_s = now(), lane.copied_bytes, 0.0
         while True:
             lane.asked.clear()
@@ -159,10 +150,10 @@ class Mirror:
             self._ended(lane, "".join(problems[:1]))
             await self._write_freshness(mirror)
             self._resume(lane)
-            await self._pause(lane, max(pause_s, self._limits.mirror_interval_s))
+            await self._pause(lane, max(pause_s, self.limits.mirror_interval_s))
 
     def _hold(self, session: SessionId, step: int) -> None:
-        self._post(CommitCopied(session=session, step=step))
+        self.post(CommitCopied(session=session, step=step))
 
     def _ended(self, lane: _Lane, problem: str) -> None:
         lane.problem = problem
@@ -171,7 +162,7 @@ class Mirror:
 
     async def _pause(self, lane: _Lane, seconds: float) -> None:
         """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store."""
-        least_s = self._limits.mirror_interval_s / 10
+        least_s = self.limits.mirror_interval_s / 10
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds - least_s):
@@ -185,7 +176,7 @@ class Mirror:
             now > self._freshness_written[0] + _FRESHNESS_S or state.copied_bytes != self._freshness_written[1]
         ):
             self._freshness_written = now, state.copied_bytes
-            await mirror.put_hint(markers.COPIED, str(int(self._unix_s() - state.behind_s)).encode())
+            await mirror.put_hint(markers.COPIED, str(int(self.unix_s() - state.behind_s)).encode())
 
     def state(self, lanes: tuple[_Lane, ...] = ()) -> MirrorState:
         lanes = lanes or tuple(self._lanes.values())
@@ -202,7 +193,7 @@ class Mirror:
         lane, asked_at = self._lanes.get(part, self._work), asyncio.get_running_loop().time()
         lane.asked.set()
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.mirror_wait_s):
+            async with asyncio.timeout(self.limits.mirror_wait_s):
                 while lane.complete_at is None or lane.complete_at < asked_at:
                     await self._changed.wait()
                 return MirrorState(url=self.url, behind_s=0.0, problem="", copied_bytes=lane.copied_bytes)
