@@ -356,7 +356,6 @@ class SessionChecker:
         """The newest step that was reported to clients."""
         self._begun_step = 0
         """The newest step that was begun in the session's current placement, or that of the snapshot from which it starts."""
-        self.moves = 0
         self.marks_used = 0
         """Number of rollbacks to a peer snapshot, as opposed to a checkpoint in the store."""
         self._no_room = 0
@@ -417,7 +416,7 @@ class SessionChecker:
             case Kind.PLACE | Kind.ROLLBACK | Kind.MOVE:
                 self._placed(entry)
             case Kind.COMMIT:
-                self._committed(before, entry)
+                self._committed(before)
 
     def _placed(self, entry: Entry) -> None:
         if entry.kind is Kind.ROLLBACK:
@@ -427,7 +426,6 @@ class SessionChecker:
             if self.rollbacks > causes and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
         if entry.kind is Kind.MOVE:
-            self.moves += 1
             # After a wrong result, steps that were already reported are recomputed.
             if self.state.base.step < self._reported_step and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
@@ -481,7 +479,7 @@ class SessionChecker:
         """Number of ``Acquire`` entries in the session's log, by each of which an orchestrator became its owner or renewed that."""
         return len(self._acquires)
 
-    def _committed(self, before: SessionState, entry: Entry) -> None:
+    def _committed(self, before: SessionState) -> None:
         """Check that all objects of a commit exist, are undamaged, and equal the oracle's."""
         assert self.session is not None
         base = self.state.commits[-1]

@@ -10,6 +10,7 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import Limits
+from dcnr.devtools.sim.data_parallel import Home
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
@@ -60,9 +61,6 @@ class Driver(Timeline):
         process.clock_us = self.random.randint(0, 10**9)
         process.table = HandleTable()
         self._equip(process)
-        process.paused = process.exiting = False
-        process.backlog = []
-        process.links.clear()
         process.requests.clear()
         process.access = AccessControl(process.secret)
         process.pieces.clear()
@@ -99,10 +97,8 @@ class Driver(Timeline):
         self.network.died(process, slow=slow, flush=flush)
         self._died(process, slow)
         for reply in callers:
-            self.after(
-                self.random.randint(1_000, 50_000),
-                lambda reply=reply: reply(Refusal(kind="Unreachable", reason="connection lost"), True),  # type: ignore[misc]
-            )
+            lost = Refusal(kind="Unreachable", reason="connection lost")
+            self.after(self.random.randint(1_000, 50_000), partial(reply, lost, True))
 
     @abstractmethod
     def _died(self, process: Process, slow: bool) -> None:
@@ -133,8 +129,7 @@ class Driver(Timeline):
                 process.timer_us = None
                 self.deliver(process, e.Tick())
 
-        life = process.life
-        self.at_us(time_us, lambda: self.on(process, fire, life))
+        self.after(time_us - self.now_us, fire, process)
 
     # --- effects -------------------------------------------------------------------------------------------
 
@@ -154,7 +149,6 @@ class Driver(Timeline):
             case e.Emit():
                 pass
             case e.Exit(reason=reason):
-                process.exiting = True
                 self.stop(process, f"exit: {reason}", flush=True)
             case e.Download():
                 self.data.download(process, effect)
@@ -173,12 +167,14 @@ class Driver(Timeline):
                 self.data.upload(process, effect)
             case e.StopUpload(id=id):
                 self.data.stop_upload(process, id)
-            case e.Fetch(id=id, peer=peer, ref=ref):
-                self.data.fetch(process, id, peer, ref)
+            case e.Fetch():
+                self.data.fetch(process, effect)
             case e.Discard(session=session, keep=keep, guarded=guarded):
-                self._discard(process, process.guarded if guarded else process.snapshots, session, keep)
+                folders = [process.guarded if guarded else process.snapshots]
+                self._delete(process, folders, session, lambda sha256: sha256 not in keep)
             case e.Delete(session=session, objects=objects, own=own):
-                self._delete(process, session, objects, own=own)
+                folders = [process.snapshots] if own else [process.snapshots, process.guarded]
+                self._delete(process, folders, session, lambda sha256: sha256 in objects)
             case e.ScanHome():
                 self.after(1, lambda: self.deliver(process, _scanned(process)), process)
             case e.Admit(session=session, token=token, grants=grants):
@@ -188,13 +184,13 @@ class Driver(Timeline):
             case e.StoreDelete(keys=keys):
                 self.store.delete(process, keys)
             case e.StoreHint(key=key, data=data, reported=True):
-                self.store.hint(process, key, data, partial(self._hint_written, process, process.life))
+                life = process.life
+                self.store.hint(process, key, data, lambda why: self.notify(process, e.HintWritten(reason=why), life))
             case e.StoreHint(key=key, data=data):
                 self.store.hint(process, key, data)
             case e.Plan(id=id, problem=problem):
                 answer = self.planner(problem)
-                delay = self.random.randint(1_000, 50_000)
-                self.after(delay, lambda: self.deliver(process, e.Planned(id=id, answer=answer)), process)
+                self.post(self.random.randint(1_000, 50_000), process, e.Planned(id=id, answer=answer))
             case e.Respond(id=id, message=message, last=last):
                 reply = process.requests.pop(id, None) if last else process.requests.get(id)
                 if reply is not None:
@@ -202,36 +198,18 @@ class Driver(Timeline):
             case _:
                 raise AssertionError(f"unknown effect {effect!r:.200}")
 
-    def _delete(self, process: Process, session: SessionId, objects: tuple[Sha256, ...], *, own: bool) -> None:
-        life = process.life
-
-        def land() -> None:
-            if process.life == life:
-                for sha256 in objects:
-                    process.snapshots.pop((session, sha256), None)
-                    if not own:
-                        process.guarded.pop((session, sha256), None)
-
-        self.at_us(self.now_us + self.random.randint(200, 5_000), land)
-
-    def _hint_written(self, process: Process, life: int, reason: str) -> None:
-        self.on(process, lambda: self.deliver(process, e.HintWritten(reason=reason)), life)
-
-    def _discard(
-        self,
-        process: Process,
-        objects: dict[tuple[SessionId, Sha256], bytes],
-        session: SessionId,
-        keep: tuple[Sha256, ...],
+    def _delete(
+        self, process: Process, folders: list[Home], session: SessionId, chosen: Callable[[Sha256], bool]
     ) -> None:
+        """Delete the ``chosen`` objects of a session a moment later, unless the process has stopped by then."""
         life = process.life
 
         def land() -> None:
-            if process.life == life:
-                for key in [k for k in objects if k[0] == session and k[1] not in keep]:
+            for objects in folders if process.life == life else ():
+                for key in [key for key in objects if key[0] == session and chosen(key[1])]:
                     del objects[key]
 
-        self.at_us(self.now_us + self.random.randint(200, 5_000), land)
+        self.after(self.random.randint(200, 5_000), land)
 
 
 def _scanned(process: Process) -> e.HomeScanned:

@@ -58,7 +58,7 @@ class _Connection:
         finally:
             if not last and process.life == life:
                 process.requests.pop(id, None)
-                world.after(0, lambda: world.deliver(process, RequestGone(id=id)), process)
+                world.post(0, process, RequestGone(id=id))
 
     async def answer(self, addresses: Sequence[str], request: m.Ask) -> AsyncGenerator[m.Answered]:
         process = next(process for process in self._world.processes if process.address in addresses)

@@ -152,9 +152,6 @@ class TwoStores(World):
             await second.size(IDENTITY_KEY)
             return second
 
-        def post(event: e.Event) -> None:
-            self.after(0, lambda: self.deliver(process, event), process)
-
         while True:
             try:
                 process.lineage, mirror = await self._starting.begin(
@@ -164,7 +161,7 @@ class TwoStores(World):
                     peer=process.peer,
                     open=open,
                     limits=self.limits,
-                    post=post,
+                    post=partial(self.post, 0, process),
                     unix_s=self.loop.time,
                     tell=partial(self.line, process),
                 )

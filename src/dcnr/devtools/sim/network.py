@@ -6,7 +6,9 @@ Times are integer microseconds of the world's clock.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from dcnr.devtools.sim.process import Process
@@ -24,7 +26,6 @@ _NEVER = math.inf
 class Link:
     """One stream between two processes, valid until either restarts. Directions are named by their sender."""
 
-    number: int
     dialler: Process
     acceptor: Process
     lives: tuple[int, int]
@@ -36,9 +37,6 @@ class Link:
     def other(self, process: Process) -> Process:
         return self.acceptor if process is self.dialler else self.dialler
 
-    def lives_on(self, process: Process) -> bool:
-        return process.life == self.lives[0 if process is self.dialler else 1] and process.machine is not None
-
 
 class Network:
     """All links of the world, and which processes can reach each other."""
@@ -46,38 +44,34 @@ class Network:
     def __init__(self, world: Timeline, latency_us: tuple[int, int]) -> None:
         self._world = world
         self._latency_us = latency_us
-        self._bases: dict[tuple[str, str], int] = {}
-        self._numbers = 0
-        self._links: dict[int, Link] = {}
-        self.cuts: dict[tuple[str, str], bool] = {}
+        self._bases: dict[frozenset[str], int] = {}
+        self._links: dict[Link, None] = {}
+        self._cuts: set[frozenset[str]] = set()
 
     # --- reachability --------------------------------------------------------------------------------------
 
     def latency(self, a: str, b: str, size_bytes: int = 0) -> int:
         """Draw a one-way latency in microseconds: a base value per pair, an exponential tail, and the transfer time at 100 MB/s."""
-        pair = (min(a, b), max(a, b))
+        pair = frozenset((a, b))
         if pair not in self._bases:
             self._bases[pair] = self._world.random.randint(*self._latency_us)
         tail = self._world.random.expovariate(1.0) * 0.3 * self._bases[pair]
         return self._bases[pair] + int(tail) + size_bytes // 100
 
     def reachable(self, a: str, b: str) -> bool:
-        return (min(a, b), max(a, b)) not in self.cuts
+        return frozenset((a, b)) not in self._cuts
 
     def cut(self, a: Process, b: Process) -> None:
         """Partition two processes from each other until :meth:`heal`."""
-        self.cuts[min(a.name, b.name), max(a.name, b.name)] = True
-        for link in self._between(a, b):
+        self._cuts.add(frozenset((a.name, b.name)))
+        for link in [link for link in self._links if {link.dialler, link.acceptor} == {a, b}]:
             self.break_link(link, "cut", slow=self._world.random.random() < 0.3)
 
     def heal(self, a: Process, b: Process) -> None:
-        self.cuts.pop((min(a.name, b.name), max(a.name, b.name)), None)
-
-    def _between(self, a: Process, b: Process) -> list[Link]:
-        return [x for x in self._links.values() if {x.dialler.name, x.acceptor.name} == {a.name, b.name}]
+        self._cuts.discard(frozenset((a.name, b.name)))
 
     def links(self) -> list[Link]:
-        return list(self._links.values())
+        return list(self._links)
 
     # --- frames --------------------------------------------------------------------------------------------
 
@@ -108,11 +102,11 @@ class Network:
             if lost:
                 self._world.note(receiver, "lost", message)
             else:
-                self._world.on(receiver, lambda: self._receive(receiver, link, process, life, message, value))
+                self._world.on(receiver, lambda: self._receive(receiver, process, life, message, value))
 
         self._world.at_us(arrival, arrive)
 
-    def _receive(self, receiver: Process, link: Link, sender: Process, life: int, message: Any, value: Any) -> None:
+    def _receive(self, receiver: Process, sender: Process, life: int, message: Any, value: Any) -> None:
         incarnation = sender.incarnations[life]
         if isinstance(message, TensorFrame):
             assert receiver.machine is not None
@@ -140,11 +134,7 @@ class Network:
         life = process.life
 
         def fail(reason: str, delay_us: int) -> None:
-            world.after(
-                delay_us,
-                lambda: world.deliver(process, LinkDown(peer=peer, reason=reason, address=addresses[0])),
-                process,
-            )
+            world.post(delay_us, process, LinkDown(peer=peer, reason=reason, address=addresses[0]))
 
         target = next((p for a in addresses for p in world.processes if p.address == a), None)
         if target is None:
@@ -155,7 +145,7 @@ class Network:
         def knock() -> None:
             if process.life != life:
                 return
-            if target.machine is None or target.exiting:
+            if target.machine is None:
                 fail("connection refused", delay)
             elif not self.reachable(process.name, target.name):
                 fail("timed out", world.random.randint(500_000, 2_000_000))
@@ -170,20 +160,16 @@ class Network:
 
         def wait() -> None:
             """Wait for a paused target, which accepts the connection and responds if it resumes before the timeout."""
-            over = [False]
+            waiting = True
 
-            def resumed() -> None:
-                if not over[0]:
-                    over[0] = True
-                    knock()
+            def settle(act: Callable[[], None]) -> None:
+                nonlocal waiting
+                if waiting:
+                    waiting = False
+                    act()
 
-            def timed_out() -> None:
-                if not over[0]:
-                    over[0] = True
-                    fail("timed out", 0)
-
-            world.on(target, resumed, target.life)
-            world.after(world.random.randint(2_000_000, 4_000_000), timed_out)
+            world.on(target, partial(settle, knock))
+            world.after(world.random.randint(2_000_000, 4_000_000), partial(settle, partial(fail, "timed out", 0)))
 
         world.after(delay, knock)
 
@@ -241,8 +227,7 @@ class Network:
                 and self.reachable(dialler.name, acceptor.name)
             )
 
-        self._numbers += 1
-        link = Link(number=self._numbers, dialler=dialler, acceptor=acceptor, lives=(life, acceptor_life))
+        link = Link(dialler=dialler, acceptor=acceptor, lives=(life, acceptor_life))
 
         def lost(delay_us: int) -> None:
             """Report the dial as failed, unless another dial has opened a link meanwhile."""
@@ -259,66 +244,49 @@ class Network:
                 # Both ends hold an open link already: of two crossed dials the lower peer id's stays.
                 world.note(dialler, "crossed dial dropped", acceptor.name)
                 return
-            if old is not None:
-                self._drop_end(old, acceptor, "replaced by a newer link")
-            self._links[link.number] = link
+            self.close(acceptor, dialler.peer, "replaced by a newer link")
+            self._links[link] = None
             acceptor.links[dialler.peer] = link
             link.last_arrival[acceptor.peer, 0] = link.last_arrival[acceptor.peer, 1] = world.now_us + second - first
-            world.on(acceptor, lambda: self._up(acceptor, link, dialler, life))
+            world.notify(acceptor, _link_up(dialler, life))
             world.at_us(world.now_us + second - first, at_dialler)
 
         def at_dialler() -> None:
-            if link.number not in self._links or acceptor.links.get(dialler.peer) is not link:
+            if link not in self._links or acceptor.links.get(dialler.peer) is not link:
                 lost(0)
                 return
             if not possible():
                 self.break_link(link, "connection lost")
                 lost(0)
                 return
-            old = dialler.links.get(acceptor.peer)
-            if old is not None:
-                self._drop_end(old, dialler, "replaced by a newer link")
+            self.close(dialler, acceptor.peer, "replaced by a newer link")
             dialler.links[acceptor.peer] = link
-            world.on(dialler, lambda: self._up(dialler, link, acceptor, acceptor_life))
+            world.notify(dialler, _link_up(acceptor, acceptor_life))
 
         world.at_us(world.now_us + first, at_acceptor)
 
-    def _up(self, process: Process, link: Link, other: Process, life: int) -> None:
-        self._world.deliver(
-            process,
-            LinkUp(
-                peer=other.peer,
-                incarnation=other.incarnations[life],
-                role=other.role,
-                address=other.address,
-                passes_weights=other.role == "orchestrator",
-            ),
-        )
-
     # --- closing -------------------------------------------------------------------------------------------
 
-    def _drop_end(self, link: Link, process: Process, reason: str) -> None:
-        """Close one end now. The other end notices it by :meth:`break_link`."""
-        other = link.other(process)
-        if process.links.get(other.peer) is not link:
-            return
-        del process.links[other.peer]
-        self._world.on(process, lambda: self._world.deliver(process, LinkDown(peer=other.peer, reason=reason)))
-        self.break_link(link, reason)
-
     def close(self, process: Process, peer: PeerId, reason: str) -> None:
-        """Close a link at the request of a state machine."""
-        link = process.links.get(peer)
-        if link is not None:
-            self._drop_end(link, process, reason)
+        """Close a process's end of its link to ``peer``, if it has one. The other end notices it by :meth:`break_link`."""
+        if (link := process.links.get(peer)) is not None:
+            self._close_end(link, process, reason)
+            self.break_link(link, reason)
+
+    def _close_end(self, link: Link, process: Process, reason: str) -> None:
+        peer = link.other(process).peer
+        if process.links.get(peer) is link:
+            del process.links[peer]
+            self._world.notify(process, LinkDown(peer=peer, reason=reason))
 
     def break_link(self, link: Link, reason: str, slow: bool = False, flush: bool = False) -> None:
         """Break a link. Each direction loses later messages from its own moment on, and each end notices it at its own time.
 
         ``slow``: one end only notices seconds later. ``flush``: what was sent before still arrives.
         """
-        if self._links.pop(link.number, None) is None:
+        if link not in self._links:
             return
+        del self._links[link]
         world = self._world
         ends = (link.dialler, link.acceptor)
         slow_end = world.random.randrange(2)
@@ -331,16 +299,7 @@ class Network:
             noticed_us = cut + world.random.randint(0, 50_000)
             if slow and position == slow_end:
                 noticed_us += world.random.randint(500_000, 4_000_000)
-            world.at_us(noticed_us, self._closer(link, process, other, reason))
-
-    def _closer(self, link: Link, process: Process, other: Process, reason: str) -> Any:
-        def close() -> None:
-            if link.lives_on(process) and process.links.get(other.peer) is link:
-                del process.links[other.peer]
-                world.on(process, lambda: world.deliver(process, LinkDown(peer=other.peer, reason=reason)))
-
-        world = self._world
-        return close
+            world.at_us(noticed_us, partial(self._close_end, link, process, reason))
 
     def died(self, process: Process, slow: bool, flush: bool) -> None:
         """Close all links of a process that has ended. With ``slow``, its peers notice it later."""
@@ -348,3 +307,14 @@ class Network:
         for link in self.links():
             if process in (link.dialler, link.acceptor):
                 self.break_link(link, "peer closed the connection", slow=slow, flush=flush)
+
+
+def _link_up(other: Process, life: int) -> LinkUp:
+    role, incarnation = other.role, other.incarnations[life]
+    return LinkUp(
+        peer=other.peer,
+        incarnation=incarnation,
+        role=role,
+        address=other.address,
+        passes_weights=role == "orchestrator",
+    )

@@ -107,7 +107,6 @@ class Process:
     queue: deque[tuple[int, Task]] = field(default_factory=deque)
     computing: bool = False
     paused: bool = False
-    exiting: bool = False
     backlog: list[Callable[[], None]] = field(default_factory=list)
     timer: int = 0
     timer_us: int | None = None

@@ -452,7 +452,7 @@ class ScaleWorld(Driver):
             case e.Emit(kind="audited"):
                 self._counts["audited"] += 1
             case e.Persist(key=key):
-                self.after(_DISK_US, partial(self.deliver, process, e.Persisted(key=key)), process)
+                self.post(_DISK_US, process, e.Persisted(key=key))
             case e.Settle() | e.Retain():
                 pass
             case _:
@@ -491,9 +491,7 @@ class ScaleWorld(Driver):
         queue = worker.microbatches
         for task in [task for task in (*queue.running, *queue.waiting) if task.what.step <= last]:
             (queue.running if task in queue.running else queue.waiting).remove(task)
-            self.after(
-                1, partial(self.deliver, process, e.ComputeFailed(task=task.task, reason="the step is over")), process
-            )
+            self.post(1, process, e.ComputeFailed(task=task.task, reason="the step is over"))
         self._begin(process, worker, queue)
 
     def _execute(self, process: Process, worker: _Worker, compute: e.Compute) -> e.Event:

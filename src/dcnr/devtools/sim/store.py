@@ -10,7 +10,8 @@ import hashlib
 import json
 import random
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from dcnr import machine as e
@@ -20,16 +21,19 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, StoreUnavailable
 from dcnr.flow import Asked, Flow, Flows
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
-from dcnr.protocol.messages import RowsRef
 from dcnr.session.log import object_key
 from dcnr.session.pieces import Piece, cut, piece_token
 from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
 Callback = Callable[[Any], None]
+Handler = Callable[[Process], Flow[Any]]
+"""The callee's side of an RPC. It may raise :class:`Refused`, which is final, and :class:`StoreUnavailable`, which is transient."""
+Completion = Callable[[Any], e.Event]
+"""The caller's side of an RPC that has succeeded: makes the event from the result."""
 TransferEffect = e.Download | e.Obtain | e.Upload | e.GetPiece
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
 """Shape of one example and dtype, for each column of a dataset."""
@@ -105,10 +109,8 @@ class Store:
         outcome: list[Any] = ["the store did not answer"]
 
         def land() -> None:
-            # When a process dies, some of its calls are lost.
-            if not lands or (owner.life != life and not survives):
-                return
-            put()
+            if lands and (owner.life == life or survives):  # When a process dies, some of its calls are lost.
+                put()
 
         def put() -> None:
             existing = self.objects.get(key)
@@ -177,6 +179,14 @@ class Store:
         self._world.after(delay, read)
         self._world.after(delay + self._delay(), lambda: answer(result[0]))
 
+    async def read(self, caller: Process, key: str) -> bytes | None:
+        """:meth:`get` for a flow. Raises :class:`StoreUnavailable`."""
+        return _outcome(await Asked(lambda then: self.get(caller, key, then)))
+
+    async def write(self, caller: Process, key: str, data: bytes) -> bytes | None:
+        """:meth:`create` for a flow. Raises :class:`StoreUnavailable`."""
+        return _outcome(await Asked(lambda then: self.create(caller, key, data, then)))
+
     def delete(self, owner: Process, keys: tuple[str, ...]) -> None:
         life = owner.life
 
@@ -231,13 +241,7 @@ class StoreEffects:
         self._flows = Flows()
 
     def perform(self, process: Process, effect: e.StoreRequest) -> None:
-        life = process.life
-
-        def deliver(event: e.Event) -> None:
-            if process.life == life:
-                self._world.on(process, lambda: self._world.deliver(process, event))
-
-        self._flows.start(self._answer(process, effect), deliver)
+        self._flows.start(self._answer(process, effect), partial(self._world.notify, process, life=process.life))
 
     async def _answer(self, process: Process, effect: e.StoreRequest) -> e.Event:
         try:
@@ -250,47 +254,41 @@ class StoreEffects:
         damaged: dict[str, str] = {}
         match effect:
             case e.StoreCreate(key=key, data=data):
-                existing = await self._created(process, key, data)
+                existing = await self._store.write(process, key, data)
                 return e.StoreCreated(id=id) if existing is None else e.StoreTaken(id=id, data=existing)
             case e.StoreGet(key=key):
-                return e.StoreGot(id=id, data=await self._read(process, key))
+                return e.StoreGot(id=id, data=await self._store.read(process, key))
             case e.StoreList(prefix=prefix):
-                await self._read(process, prefix)
+                await self._store.read(process, prefix)
                 return e.StoreListed(id=id, keys=self._store.listed(prefix))
             case e.StoreCheck(keys=keys):
                 for key in keys:
-                    result = await self._read(process, key)
+                    result = await self._store.read(process, key)
                     if result is None:
                         damaged[key] = "missing"
                     elif hashlib.sha256(result).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
                         damaged[key] = "the hash of its bytes is wrong"
             case e.StoreCopy(pairs=pairs):
                 for source, target in pairs:
-                    result = await self._read(process, source)
+                    result = await self._store.read(process, source)
                     if result is None:
                         damaged[source] = "missing"
                     else:
-                        await self._created(process, target, result)
+                        await self._store.write(process, target, result)
             case e.StoreHashPieces(sha256=sha256):
-                result = await self._read(process, weights_key(sha256))
+                result = await self._store.read(process, weights_key(sha256))
                 intact = result is not None and hashlib.sha256(result).hexdigest() == sha256
                 pieces = cut(sha256, effect.size_bytes, effect.piece_bytes) if intact else ()
                 return e.PiecesHashed(id=id, digests=(sha256,) * len(pieces))
             case e.StoreWeights(source=source):
-                result = await self._read(process, source)
+                result = await self._store.read(process, source)
                 if result is None:
                     return e.StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
                 weights = json_bytes(json.loads(result) | {"version": 0})
                 sha256 = Sha256(hashlib.sha256(weights).hexdigest())
-                await self._created(process, weights_key(sha256), weights)
+                await self._store.write(process, weights_key(sha256), weights)
                 return e.StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
         return e.StoreChecked(id=id, damaged=damaged)
-
-    async def _created(self, process: Process, key: str, data: bytes) -> bytes | None:
-        return _outcome(await Asked(lambda then: self._store.create(process, key, data, then)))
-
-    async def _read(self, process: Process, key: str) -> bytes | None:
-        return _outcome(await Asked(lambda then: self._store.get(process, key, then)))
 
 
 def _outcome(result: bytes | str | None) -> bytes | None:
@@ -337,49 +335,62 @@ class DataService:
     def _call(
         self,
         process: Process,
-        peer: PeerId,
-        serve: Callable[[Process], Flow[Any]],
-        end: Callable[[Any], e.Event],
-        once: bool = False,
-        active: Callable[[], bool] = lambda: True,
+        effect: TransferEffect | e.Fetch | e.FetchRetained,
+        serve: Handler,
+        end: Completion,
+        once: bool,
     ) -> None:
-        """Simulate an RPC with retries. ``serve`` runs at the callee; ``end`` makes the caller's event. ``once``: do not retry. ``active``:
-        whether the call has not been canceled."""
+        """Simulate an RPC to the effect's peer, with retries unless ``once``. Uploads and downloads of pieces can be stopped."""
         world, life = self._world, process.life
-        target = world.by_peer.get(peer)
+        target = world.by_peer.get(effect.peer)
         give_up_us = world.now_us + int(world.limits.transfer_timeout_s * 1e6)
+        call, running = (
+            (process.name, life, effect.id),
+            self._uploads if isinstance(effect, e.Upload | e.GetPiece) else set(),
+        )
+        running.add(call)
 
         async def work() -> None:
-            while process.life == life and active():
+            while process.life == life and call in running:
                 outcome = await self._attempt(process, target, serve)
                 if not isinstance(outcome, TransientFailure):
                     assert target is not None
                     await self._pause(self._network.latency(process.name, target.name))
-                    report(outcome)
+                    world.on(process, partial(report, outcome), life)
                     return
                 if once or world.now_us + _TRY_AGAIN_US > give_up_us:
-                    report(outcome.reason)
+                    world.on(process, partial(report, outcome.reason), life)
                     return
                 await self._pause(_TRY_AGAIN_US)
 
         def report(outcome: Any) -> None:
-            if process.life == life:
-                world.on(process, lambda: world.deliver(process, end(outcome)) if active() else None, life)
+            if call in running:
+                running.remove(call)
+                failed = isinstance(outcome, str)
+                world.deliver(process, e.TransferFailed(id=effect.id, reason=outcome) if failed else end(outcome))
 
         self._flows.start(work())
 
-    async def _attempt(self, process: Process, target: Process | None, serve: Callable[[Process], Flow[Any]]) -> Any:
+    async def _attempt(self, process: Process, target: Process | None, serve: Handler) -> Any:
         world = self._world
         if target is None or target.machine is None or not self._network.reachable(process.name, target.name):
             return TransientFailure("the data service cannot be reached")
         life = target.life
+
+        async def served() -> Any:
+            try:
+                return await serve(target)
+            except Refused as error:
+                return str(error)
+            except StoreUnavailable as error:
+                return TransientFailure(str(error))
 
         def ask(then: Callback) -> None:
             def arrive() -> None:
                 if target.life != life:
                     then(None)
                 else:
-                    world.on(target, lambda: self._flows.start(serve(target), then), life)
+                    world.on(target, lambda: self._flows.start(served(), then), life)
 
             world.after(self._network.latency(process.name, target.name), arrive)
             # The process died during the call.
@@ -397,12 +408,8 @@ class DataService:
     def _pause(self, delay_us: int) -> Asked[None]:
         return Asked(lambda then: self._world.after(delay_us, lambda: then(None)))
 
-    def _refused(self, service: Process, token: str, scope: str) -> str | None:
-        try:
-            check(service.secret, token, scope, self._world.local_s(service))
-        except Refused as error:
-            return str(error)
-        return None
+    def _authorize(self, service: Process, token: str, scope: str) -> None:
+        check(service.secret, token, scope, self._world.local_s(service))
 
     def download(self, process: Process, effect: e.Download) -> None:
         id, world = effect.id, self._world
@@ -410,24 +417,20 @@ class DataService:
         kept = process.snapshots.get(key) or process.guarded.get(key) or process.weights.get(effect.sha256)
         if kept is not None:
             event = e.Downloaded(id=id, handle=process.table.put(kept, "local snapshot", len(kept)), local=True)
-            world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, event), process)
+            world.post(world.random.randint(100, 5_000), process, event)
             return
 
         def end(outcome: Any) -> e.Event:
-            if isinstance(outcome, str):
-                return e.TransferFailed(id=id, reason=outcome)
             if effect.cached:
                 process.weights[effect.sha256] = outcome
             return e.Downloaded(id=id, handle=process.table.put(outcome, "downloaded", len(outcome)), local=False)
 
-        self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
+        self._call(process, effect, self._object(process, effect), end, once=bool(effect.address))
 
     def obtain(self, process: Process, effect: e.Obtain) -> None:
         key, world = (effect.session, effect.sha256), self._world
 
         def end(outcome: Any) -> e.Event:
-            if isinstance(outcome, str):
-                return e.TransferFailed(id=effect.id, reason=outcome)
             if effect.cached:
                 process.weights[effect.sha256] = outcome
             else:
@@ -438,9 +441,9 @@ class DataService:
         if (kept := process.weights.get(effect.sha256) if effect.cached else in_session) is not None:
             world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, end(kept)), process)
         else:
-            self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
+            self._call(process, effect, self._object(process, effect), end, once=bool(effect.address))
 
-    def _object(self, process: Process, effect: e.Download | e.Obtain) -> Callable[[Process], Flow[Any]]:
+    def _object(self, process: Process, effect: e.Download | e.Obtain) -> Handler:
         """Return the handler that serves a download, from another PNode's home or from the store."""
         session, sha256, token = effect.session, effect.sha256, effect.token
 
@@ -458,12 +461,8 @@ class DataService:
                     return "the token gives no access"
                 kept = service.guarded.get((session, sha256)) or service.snapshots.get((session, sha256))
                 return kept or "it is not stored here"
-            refusal = self._refused(service, token, f"objects/{session}/read")
-            if refusal is not None:
-                return refusal
-            data: Any = await Asked(lambda then: self._store.get(service, object_key(session, sha256), then))
-            if isinstance(data, str):
-                return TransientFailure(data)
+            self._authorize(service, token, f"objects/{session}/read")
+            data = await self._store.read(service, object_key(session, sha256))
             if data is None:
                 return "no such object"
             return data if hashlib.sha256(data).hexdigest() == sha256 else "the hash of the object is wrong"
@@ -480,14 +479,13 @@ class DataService:
             for retained in process.retained.get(session, {}).values():
                 if sha256 in retained:  # A tensor is a digest here.
                     data = str(retained[sha256]).encode()
+            if not effect.address:
+                self._authorize(service, token, f"objects/{session}/write")
+            if data is None:
+                return "the snapshot is missing"
             if effect.address:
-                if data is None:
-                    return "the snapshot is missing"
-                try:
-                    if (grant := service.access.begin(session, sha256, token)) is not None:
-                        service.access.count(grant, sha256, effect.size_bytes)
-                except Refused as error:
-                    return str(error)
+                if (grant := service.access.begin(session, sha256, token)) is not None:
+                    service.access.count(grant, sha256, effect.size_bytes)
                 # The real store deletes these shards. Here they stay, so that the checkers find those that an owner forgets.
                 service.access.take_expired(session)
                 if process.misbehave == MISLABELLED:
@@ -499,44 +497,29 @@ class DataService:
                 service.guarded[session, sha256] = data
                 self._on_kept(service, session)
                 return True
-            refusal = self._refused(service, token, f"objects/{session}/write")
-            if refusal is not None or data is None:
-                return refusal or "the snapshot is missing"
             if process.misbehave == MISLABELLED:
                 self._world.deliver(service, e.ObjectRefused(session=session, peer=writer(token), reason=wrong))
                 return wrong
             if not await self._carry(process, service, effect, data):
                 return _BROKEN
-            key, kept = object_key(session, sha256), data
-            existing: Any = await Asked(lambda then: self._store.create(service, key, kept, then))
-            if isinstance(existing, str):
-                return TransientFailure(existing)
+            key = object_key(session, sha256)
+            existing = await self._store.write(service, key, data)
             if existing is not None and hashlib.sha256(existing).hexdigest() != sha256:
                 # Replace a damaged object, which nothing can be using.
                 self._store.remove_damaged(key, existing)
                 return TransientFailure("the object was damaged")
             return True
 
-        def end(outcome: Any) -> e.Event:
-            return e.TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else e.Uploaded(id=id)
-
-        self._stoppable_call(process, effect, serve, end)
+        self._call(process, effect, serve, lambda _: e.Uploaded(id=id), once=bool(effect.address))
 
     def get_piece(
-        self,
-        process: Process,
-        effect: e.GetPiece,
-        piece: Piece,
-        sent: Callable[[Process], None],
-        end: Callable[[Any], e.Event],
+        self, process: Process, effect: e.GetPiece, piece: Piece, sent: Callable[[Process], None], end: Completion
     ) -> None:
         """Download a piece, which carries the bytes of its whole object here. ``sent`` is called with the source that has uploaded it."""
 
         async def serve(service: Process) -> Any:
             if not effect.address:
-                data: Any = await Asked(lambda then: self._store.get(service, weights_key(piece.sha256), then))
-                if isinstance(data, str):
-                    return TransientFailure(data)
+                data = await self._store.read(service, weights_key(piece.sha256))
             elif effect.token != piece_token(service.machine.secret, piece.sha256):
                 return "the token gives no access"
             else:
@@ -549,29 +532,13 @@ class DataService:
             intact = hashlib.sha256(data).hexdigest() == piece.sha256 and service.misbehave != MISLABELLED
             return data if intact else "the hash of its bytes is wrong"
 
-        self._stoppable_call(process, effect, serve, end)
-
-    def _stoppable_call(
-        self,
-        process: Process,
-        effect: e.Upload | e.GetPiece,
-        serve: Callable[[Process], Flow[Any]],
-        end: Callable[[Any], e.Event],
-    ) -> None:
-        def ended(outcome: Any) -> e.Event:
-            self._uploads.remove(call)
-            return end(outcome)
-
-        call = process.name, process.life, effect.id
-        self._uploads.add(call)
-        self._call(process, effect.peer, serve, ended, once=bool(effect.address), active=lambda: call in self._uploads)
+        self._call(process, effect, serve, end, once=bool(effect.address))
 
     def stop_upload(self, process: Process, id: int) -> None:
         upload = process.name, process.life, id
         if upload in self._uploads:
             self._uploads.remove(upload)
-            event = e.TransferFailed(id=id, reason="the upload is not needed any more")
-            self._world.after(1, lambda: self._world.deliver(process, event), process)
+            self._world.post(1, process, e.TransferFailed(id=id, reason="the upload is not needed any more"))
 
     def fetch_retained(self, process: Process, effect: e.FetchRetained) -> None:
         own = not effect.peer
@@ -589,33 +556,29 @@ class DataService:
             return [kept[Sha256(tensor.digest or "")] for tensor in effect.tensors]
 
         def end(outcome: Any) -> e.Event:
-            if isinstance(outcome, str):
-                return e.TransferFailed(id=effect.id, reason=outcome)
             tensors = tuple(
                 process.table.tensor(value, "retained", tensor.shape, tensor.dtype, tensor.digest)
                 for tensor, value in zip(effect.tensors, outcome, strict=True)
             )
             return e.Fetched(id=effect.id, tensors=tensors)
 
-        self._call(process, process.peer if own else effect.peer, serve, end, once=True)
+        self._call(process, replace(effect, peer=process.peer) if own else effect, serve, end, once=True)
 
-    def fetch(self, process: Process, id: int, peer: PeerId, ref: RowsRef) -> None:
+    def fetch(self, process: Process, effect: e.Fetch) -> None:
+        ref = effect.ref
+
         async def serve(service: Process) -> Any:
-            refusal = self._refused(service, ref.token, f"rows/{ref.dataset}")
-            if refusal is not None:
-                return refusal
+            self._authorize(service, ref.token, f"rows/{ref.dataset}")
             away = self._store.fails(service)
             await self._pause(1_000)
             return TransientFailure("the store did not answer") if away else True
 
         def end(outcome: Any) -> e.Event:
-            if isinstance(outcome, str):
-                return e.TransferFailed(id=id, reason=outcome)
             tensors = []
             for column in ref.columns:
                 value = rows_digest(ref.dataset, ref.split, ref.rows, column)
                 shape, dtype = self._columns[column]
                 tensors.append(process.table.tensor(value, f"rows {column}", (len(ref.rows), *shape), dtype, value))
-            return e.Fetched(id=id, tensors=tuple(tensors))
+            return e.Fetched(id=effect.id, tensors=tuple(tensors))
 
-        self._call(process, peer, serve, end)
+        self._call(process, effect, serve, end, once=False)

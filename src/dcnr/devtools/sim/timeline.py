@@ -99,12 +99,20 @@ class Timeline(ABC):
     def deliver(self, process: Process, event: Event) -> None:
         """Pass one event to the state machine and perform its effects. Raises :class:`~dcnr.devtools.sim.violation.Violation`."""
 
+    def notify(self, process: Process, event: Event, life: int | None = None) -> None:
+        """Deliver an event under the conditions of :meth:`on`."""
+        self.on(process, lambda: self.deliver(process, event), life)
+
+    def post(self, delay_us: int, process: Process, event: Event) -> None:
+        """Deliver an event after a delay, unless the process has stopped meanwhile."""
+        self.after(delay_us, lambda: self.deliver(process, event), process)
+
     def request(self, process: Process, message: Any, reply: Reply, *, local: bool = False) -> int:
         """Deliver a client's call to an orchestrator. Returns the id of the request."""
         self._requests += 1
         id = self._requests
         process.requests[id] = reply
-        self.on(process, lambda: self.deliver(process, Request(id=id, message=message, local=local)))
+        self.notify(process, Request(id=id, message=message, local=local))
         return id
 
     # --- trace ---------------------------------------------------------------------------------------------

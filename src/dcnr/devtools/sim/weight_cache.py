@@ -13,6 +13,8 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.ids import Sha256
 from dcnr.session.pieces import Piece
 
+_DISK_US = 1_000
+
 
 class WeightCaches:
     """Performs the effects of :mod:`dcnr.pnode.weight_cache`, and measures the distribution of weights."""
@@ -23,8 +25,6 @@ class WeightCaches:
         """The size that each object stands for, which may be more than its simulated bytes."""
         self.sent_bytes: Counter[str] = Counter()
         """Bytes of pieces that each process has uploaded completely, by its name. An orchestrator's are the founder's upload."""
-        self.complete_us: dict[str, int] = {}
-        """Time at which each PNode last completed an object, by its name. The highest is when all had the weights."""
 
     def reserve(self, process: Process, effect: e.ReserveWeights) -> None:
         self._sizes |= effect.wanted
@@ -38,7 +38,7 @@ class WeightCaches:
                 del cache[sha256]
         full = process.full and not cache.keys() >= effect.wanted.keys()
         problem = "the disk of its home folder is too full for the model" if full else ""
-        self._deliver(process, e.WeightsReserved(id=effect.id, objects=tuple(cache), problem=problem))
+        self._world.post(_DISK_US, process, e.WeightsReserved(id=effect.id, objects=tuple(cache), problem=problem))
 
     def get(self, process: Process, effect: e.GetPiece, data: DataService) -> None:
         piece = Piece(sha256=effect.sha256, offset=effect.offset, size_bytes=effect.size_bytes)
@@ -47,8 +47,6 @@ class WeightCaches:
             self.sent_bytes[source.name] += piece.size_bytes
 
         def end(outcome: Any) -> e.Event:
-            if isinstance(outcome, str):
-                return e.TransferFailed(id=effect.id, reason=outcome)
             process.pieces.setdefault(piece.sha256, {})[piece] = outcome
             return e.Kept(id=effect.id, sha256=piece.sha256, size_bytes=piece.size_bytes)
 
@@ -60,11 +58,9 @@ class WeightCaches:
         size_bytes = sum(piece.size_bytes for piece in pieces)
         hashes = {hashlib.sha256(data).hexdigest() for data in dict.fromkeys(pieces.values())}
         if size_bytes != self._sizes[sha256] or hashes != {sha256}:
-            self._deliver(process, e.TransferFailed(id=effect.id, reason="its pieces were damaged or deleted"))
+            self._world.post(
+                _DISK_US, process, e.TransferFailed(id=effect.id, reason="its pieces were damaged or deleted")
+            )
             return
         process.weights[sha256] = next(iter(pieces.values()))
-        self.complete_us[process.name] = self._world.now_us
-        self._deliver(process, e.Kept(id=effect.id, sha256=sha256, size_bytes=size_bytes))
-
-    def _deliver(self, process: Process, event: e.Event) -> None:
-        self._world.after(1_000, lambda: self._world.deliver(process, event), process)
+        self._world.post(_DISK_US, process, e.Kept(id=effect.id, sha256=sha256, size_bytes=size_bytes))

@@ -134,7 +134,7 @@ class World(Driver):
             self.on(process, act, life)
 
     def shutdown(self, process: Process, reason: str) -> None:
-        self.on(process, lambda: self.deliver(process, e.Shutdown(reason=reason)))
+        self.notify(process, e.Shutdown(reason=reason))
 
     # --- events --------------------------------------------------------------------------------------------
 
@@ -257,7 +257,7 @@ class World(Driver):
                 raise self.blame(process, violation) from None
             self.checker.held(process)
             self._compute(process)
-            self.after(self.random.randint(0, 300), lambda: self.deliver(process, event), process)
+            self.post(self.random.randint(0, 300), process, event)
 
         self.after(delay, finish, process)
 
@@ -300,14 +300,13 @@ class World(Driver):
             event = e.ComputeFailed(task=task, reason=str(error))
         except Violation as violation:
             raise self.blame(process, violation) from None
-        self.after(self.random.randint(0, 300), lambda: self.deliver(process, event), process)
+        self.post(self.random.randint(0, 300), process, event)
 
     def _cancel(self, process: Process, task: int) -> None:
         waiting = [entry for entry in process.queue if entry[0] == task]
         if waiting:
             process.queue.remove(waiting[0])
-            event = e.ComputeFailed(task=task, reason="cancelled")
-            self.after(0, lambda: self.deliver(process, event), process)
+            self.post(0, process, e.ComputeFailed(task=task, reason="cancelled"))
 
     def _persist(self, process: Process, key: str, data: bytes) -> None:
         """Make a write durable at a random time. A crash before that may lose it."""
@@ -325,12 +324,8 @@ class World(Driver):
                 self.liveness.disturb()
             else:
                 process.home[key] = data
-
-            def report() -> None:
-                failed = e.PersistFailed(key=key, reason="no space left on device")
-                self.deliver(process, failed if fails else e.Persisted(key=key))
-
-            self.after(self.random.randint(0, 2_000), report, process)
+            event = e.PersistFailed(key=key, reason="no space left on device") if fails else e.Persisted(key=key)
+            self.post(self.random.randint(0, 2_000), process, event)
 
         self.at_us(self.now_us + self.random.randint(200, 20_000), land)
 
