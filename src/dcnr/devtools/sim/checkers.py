@@ -244,9 +244,7 @@ class WorldChecker:
             refs = dict(zip(segment.grads_in, task.grads, strict=True))
             direction = Direction.BACKWARD
         assert process.executor is not None
-        oracle = process.executor.oracle_of(task)
-        assert oracle is not None
-        checker = self._by_seed[oracle.recipe.seed]
+        checker = self._by_seed[process.executor.oracle_of(task).recipe.seed]
         current = checker.ticket.get((process.name, process.life), 0)
         for edge, ref in refs.items():
             frame = self._frames.pop((process.name, process.life, ref.handle), None)
@@ -425,10 +423,9 @@ class SessionChecker:
             # A PNode that misbehaves may have less memory than it announced, and what it has done is undone when it is found.
             if self.rollbacks > causes and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
-        if entry.kind is Kind.MOVE:
-            # After a wrong result, steps that were already reported are recomputed.
-            if self.state.base.step < self._reported_step and not self._world.has_liars:
-                raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
+        # After a wrong result, steps that were already reported are recomputed.
+        if entry.kind is Kind.MOVE and self.state.base.step < self._reported_step and not self._world.has_liars:
+            raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
         missing = [v for v in self._oracle.network.order if v not in self.state.placement]
         if missing:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")

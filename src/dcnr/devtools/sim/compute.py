@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from dcnr.ids import DatasetId, VNodeId
 from dcnr.model.graph import json_bytes
@@ -81,6 +82,18 @@ class State:
         )
 
 
+@dataclass(slots=True)
+class ForwardPass:
+    """Results of a forward pass through a segment or the whole model."""
+
+    edges: dict[int, Digest]
+    seen: dict[VNodeId, tuple[Digest, Digest]] = field(default_factory=dict)
+    """Weights that each VNode read, and the activations that it saved for the backward pass."""
+    losses: dict[VNodeId, float] = field(default_factory=dict)
+    outputs: dict[VNodeId, Digest] = field(default_factory=dict)
+    """The output digest of each loss VNode, from which accuracies are derived."""
+
+
 class HashKernels:
     """Hash formulas that stand in for the forward, backward and optimizer kernels of one model."""
 
@@ -120,27 +133,53 @@ class HashKernels:
         own = states[info.node.id] if info.parameters else "-"
         return own if info.tied_to is None else f"{own}+{states[info.tied_to]}"
 
-    def output(
-        self, info: VNodeInfo, weights: Digest, inputs: Sequence[Digest], slot: int, step: int, first_row: int
-    ) -> Digest:
-        return digest("out", info.node.id, slot, weights, step, first_row, *inputs)
+    def forward(
+        self,
+        vnodes: Iterable[VNodeId],
+        weights: Mapping[VNodeId, Digest],
+        edges: Mapping[int, Digest],
+        entering: Mapping[tuple[VNodeId, int], Digest],
+        targets: Mapping[VNodeId, Digest],
+        step: int,
+        first_row: int,
+    ) -> ForwardPass:
+        """Compute VNodes in order, from the tensors on ``edges``, the model's inputs by VNode and slot, and the targets of losses."""
+        passed = ForwardPass(dict(edges))
+        for vnode in vnodes:
+            info = self.network.vnodes[vnode]
+            inputs = [
+                entering[vnode, slot] if edge is None else passed.edges[edge] for slot, edge in enumerate(info.in_edges)
+            ]
+            if vnode in targets:
+                inputs.append(targets[vnode])
+            read = self.weights_of(info, weights)
+            passed.seen[vnode] = read, digest("saved", vnode, step, first_row, *inputs)
+            for slot, out in enumerate(info.out_edges):
+                value = digest("out", vnode, slot, read, step, first_row, *inputs)
+                if vnode in targets and slot == self.costs[vnode].slot_id:
+                    passed.losses[vnode], passed.outputs[vnode] = spread(value, 3.0), value
+                passed.edges.update(dict.fromkeys(out, value))
+        return passed
 
-    def loss(self, cost_output: Digest) -> float:
-        return spread(cost_output, 3.0)
+    def backward(self, passed: ForwardPass, gradients: dict[int, Digest]) -> dict[VNodeId, Digest]:
+        """Add the gradients of a forward pass's edges to ``gradients``. Returns the weight gradient of each VNode that has one."""
+        of_weights = {}
+        for vnode, (read, saved) in reversed(passed.seen.items()):
+            info = self.network.vnodes[vnode]
+            incoming = self.incoming(info, gradients)
+            if incoming is None:
+                continue
+            for slot, edge in enumerate(info.in_edges):
+                if edge is not None and edge in self.network.gradient_edges:
+                    gradients[edge] = digest("grad", vnode, slot, read, saved, incoming)
+            if self.holders(info):
+                of_weights[vnode] = digest("weight", vnode, read, saved, incoming)
+        return of_weights
 
     def correct(self, cost_output: Digest, top_k: int) -> tuple[int, ...]:
         """Pseudo-random numbers of correct top-1 and top-k predictions, derived from the digest of a loss VNode's output."""
         first = int(cost_output[-2:], 16)
         return (first,) if top_k == 1 else (first, first + int(cost_output[-4:-2], 16))
-
-    def input_gradient(self, info: VNodeInfo, weights: Digest, saved: Digest, incoming: Digest, slot: int) -> Digest:
-        return digest("grad", info.node.id, slot, weights, saved, incoming)
-
-    def weight_gradient(self, info: VNodeInfo, weights: Digest, saved: Digest, incoming: Digest) -> Digest:
-        return digest("weight", info.node.id, weights, saved, incoming)
-
-    def saved(self, info: VNodeInfo, inputs: Sequence[Digest], step: int, first_row: int) -> Digest:
-        return digest("saved", info.node.id, step, first_row, *inputs)
 
     def incoming(self, info: VNodeInfo, gradients: Mapping[int, Digest]) -> Digest | None:
         """Gradients of a VNode's outputs, summed per slot in the file's edge order; ``None`` = nothing comes back.
@@ -173,18 +212,6 @@ class DatasetInfo:
 
     dataset: DatasetId
     rows_train: int
-
-
-@dataclass(slots=True)
-class _ForwardPass:
-    """Results of a forward pass through the whole model."""
-
-    edges: dict[int, Digest] = field(default_factory=dict)
-    seen: dict[VNodeId, tuple[Digest, Digest]] = field(default_factory=dict)
-    """Weights that each VNode read, and the activations that it saved for the backward pass."""
-    losses: dict[VNodeId, float] = field(default_factory=dict)
-    outputs: dict[VNodeId, Digest] = field(default_factory=dict)
-    """The output digest of each loss VNode in a simulated forward pass, from which accuracies are derived."""
 
 
 def trained(network: Network, recipe: Recipe) -> Network:
@@ -239,10 +266,14 @@ class Oracle:
         weights = self.states[recipe.forward_version(step)]
         sums: dict[VNodeId, list[Digest]] = {}
         for microbatch in range(recipe.microbatches):
-            self._microbatch(step, microbatch, weights, sums)
-        gradient = {v: kernels.gradient(v, sums) for v in kernels.updated}
+            _, passed, gradients, of_weights = self._pass(step, microbatch, weights)
+            for direction, tensors in ((Direction.FORWARD, passed.edges), (Direction.BACKWARD, gradients)):
+                self.tensors |= {(edge, direction, step, microbatch): value for edge, value in tensors.items()}
+            self.losses |= {(vnode, step, microbatch): loss for vnode, loss in passed.losses.items()}
+            for use, value in of_weights.items():
+                sums.setdefault(use, []).append(value)
         for vnode in kernels.updated:
-            self.grad_squares[vnode, step] = kernels.grad_square(gradient[vnode])
+            self.grad_squares[vnode, step] = kernels.grad_square(kernels.gradient(vnode, sums))
         after, self.scales[step] = self.updated(step, self.states[step - 1], sums)
         self.states.append(after)
 
@@ -262,13 +293,12 @@ class Oracle:
 
     def computed(
         self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest]
-    ) -> tuple[tuple[float, ...], dict[str, Digest], tuple[Digest, ...]]:
+    ) -> tuple[tuple[float, ...], dict[VNodeId, Digest], tuple[Digest, ...]]:
         """Compute a microbatch as a contributor does. Returns its losses, the gradient of each use of a weight, and the columns read."""
-        sums: dict[VNodeId, list[Digest]] = {}
-        rows, losses, _ = self._pass(step, microbatch, weights, sums)
+        rows, passed, _, of_weights = self._pass(step, microbatch, weights)
         return (
-            tuple(losses[cost.node_id] for cost in self.network.definition.costs),
-            {use: value for use, (value,) in sums.items()},
+            tuple(passed.losses[cost.node_id] for cost in self.network.definition.costs),
+            of_weights,
             tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in columns_read(self.network)),
         )
 
@@ -290,43 +320,17 @@ class Oracle:
 
     def _forward(
         self, weights: Mapping[VNodeId, Digest], split: str, rows: Sequence[int], step: int, first_row: int
-    ) -> _ForwardPass:
-        network, kernels, dataset = self.network, self.kernels, self.rows.dataset
-        entering = {(i.node_id, i.slot_id): i.column for i in network.definition.inputs}
-        passed = _ForwardPass()
-        for vnode in network.order:
-            info = network.vnodes[vnode]
-            inputs = [
-                rows_digest(dataset, split, rows, entering[vnode, slot]) if edge is None else passed.edges[edge]
-                for slot, edge in enumerate(info.in_edges)
-            ]
-            cost = kernels.costs.get(vnode)
-            if cost is not None:
-                inputs.append(rows_digest(dataset, split, rows, cost.target))
-            read = kernels.weights_of(info, weights)
-            passed.seen[vnode] = (read, kernels.saved(info, inputs, step, first_row))
-            for slot, out in enumerate(info.out_edges):
-                value = kernels.output(info, read, inputs, slot, step, first_row)
-                if cost is not None and slot == cost.slot_id:
-                    passed.losses[vnode] = kernels.loss(value)
-                    passed.outputs[vnode] = value
-                passed.edges.update(dict.fromkeys(out, value))
-        return passed
-
-    def _microbatch(
-        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest], sums: dict[VNodeId, list[Digest]]
-    ) -> None:
-        _, losses, tensors = self._pass(step, microbatch, weights, sums)
-        for (edge, direction), value in tensors.items():
-            self.tensors[edge, direction, step, microbatch] = value
-        for cost_vnode, loss in losses.items():
-            self.losses[cost_vnode, step, microbatch] = loss
+    ) -> ForwardPass:
+        definition, column = self.network.definition, partial(rows_digest, self.rows.dataset, split, rows)
+        entering = {(entry.node_id, entry.slot_id): column(entry.column) for entry in definition.inputs}
+        targets = {cost.node_id: column(cost.target) for cost in definition.costs}
+        return self.kernels.forward(self.network.order, weights, {}, entering, targets, step, first_row)
 
     def _pass(
-        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest], sums: dict[VNodeId, list[Digest]]
-    ) -> tuple[tuple[int, ...], dict[VNodeId, float], dict[tuple[int, Direction], Digest]]:
-        """Run a microbatch forward and backward, adding gradients to ``sums``. Returns its examples, losses, and the tensors on all edges."""
-        network, recipe, kernels = self.network, self.recipe, self.kernels
+        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest]
+    ) -> tuple[tuple[int, ...], ForwardPass, dict[int, Digest], dict[VNodeId, Digest]]:
+        """Run a microbatch forward and backward. Returns its examples, the forward pass, and the gradients of edges and of weights."""
+        recipe = self.recipe
         rows = microbatch_rows(
             step=step,
             microbatch=microbatch,
@@ -336,19 +340,5 @@ class Oracle:
             seed=recipe.seed,
         )
         passed = self._forward(weights, "train", rows, step, microbatch * recipe.rows)
-        tensors = {(edge, Direction.FORWARD): value for edge, value in passed.edges.items()}
         gradients: dict[int, Digest] = {}
-        for vnode in reversed(network.order):
-            info = network.vnodes[vnode]
-            incoming = kernels.incoming(info, gradients)
-            if incoming is None:
-                continue
-            read, saved = passed.seen[vnode]
-            for slot, entered in enumerate(info.in_edges):
-                if entered is not None and entered in network.gradient_edges:
-                    value = kernels.input_gradient(info, read, saved, incoming, slot)
-                    gradients[entered] = value
-                    tensors[entered, Direction.BACKWARD] = value
-            if kernels.holders(info):
-                sums.setdefault(vnode, []).append(kernels.weight_gradient(info, read, saved, incoming))
-        return rows, passed.losses, tensors
+        return rows, passed, gradients, self.kernels.backward(passed, gradients)

@@ -28,7 +28,7 @@ from dcnr.session.record import Record
 from dcnr.session.shards import SHARDS_MOST
 
 Home = dict[tuple[SessionId, Sha256], bytes]
-Gradients = dict[int, Mapping[str, Digest]]
+Gradients = dict[int, Mapping[VNodeId, Digest]]
 """Gradient digests by microbatch, then by the VNode that uses a weight."""
 _EARLIER: Final = "earlier "
 _WRONG_DISTANCE: Final = 20.0
@@ -332,7 +332,7 @@ class ModelExecutor:
                     "CountedOnce",
                     f"step {task.step} is updated with microbatches {sorted(by_microbatch)} in slice {index}",
                 )
-            sums |= {VNodeId(use): [by_microbatch[number][use] for number in numbers] for use in by_microbatch[0]}
+            sums |= {use: [by_microbatch[number][use] for number in numbers] for use in by_microbatch[0]}
         after, scale = oracle.updated(task.step, self._weights, sums)
         changes = {vnode: after[vnode] for vnode in oracle.kernels.updated}
         self._weights = dict(after)

@@ -9,29 +9,25 @@ import asyncio
 import hashlib
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from dcnr import machine as e
 from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import TrainingClient
-from dcnr.devtools.sim.compute import DatasetInfo, Oracle
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.mirror_checker import MirrorChecker
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.run import SeedResult, add_orchestrator, add_pnode, columns, dataset, pnode_memory, slowest_us
+from dcnr.devtools.sim.run import ScenarioWorld, SeedResult, columns, slowest_us
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
 from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore
-from dcnr.devtools.sim.timeline import trace_line
 from dcnr.devtools.sim.violation import Violation
-from dcnr.devtools.sim.world import World
 from dcnr.errors import Refused, StoreError
 from dcnr.ids import Sha256
-from dcnr.model.analysis import analyse
-from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.session.lineage import IDENTITY_KEY
@@ -43,37 +39,14 @@ LOSSES = ("gone", "eroded", "alive")
 """Ways to lose the store: it vanishes with its orchestrators and returns later; its objects vanish one by one; it only seems lost."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LostStoreResult(SeedResult):
-    @property
-    def replay(self) -> str:
-        return f"dcnr simulate --lost-store --seeds {self.seed}..{self.seed}"
-
-
-class TwoStores(World):
+class TwoStores(ScenarioWorld):
     """A world with a store and its mirror. The orchestrator ``heir`` uses the mirror as its store, the others use the first one."""
 
     checker: MirrorChecker
 
     def __init__(self, seed: int, plan: Scenario, machines: Machines, trace: bool) -> None:
-        network, described = analyse(plan.definition), dataset(plan.context)
-        oracle = Oracle(
-            network, plan.recipe, DatasetInfo(dataset=described.id, rows_train=described.rows("train", plan.context))
-        )
-        super().__init__(
-            seed=seed,
-            oracles=(oracle,),
-            limits=plan.limits,
-            planner=machines.solve,
-            columns=columns(plan.context),
-            latency_us=plan.latency_us,
-            store_delay_us=plan.store_delay_us,
-            store_quirks=plan.store_quirks,
-            compute_us=plan.compute_us,
-            keep_us=plan.keep_us,
-            community=plan.community,
-            trace=trace,
-        )
+        super().__init__(plan, seed, machines, trace, checks_delays=False)
+        described, oracle = self.manifest, self.oracles[0]
         draw = self.draw = random.Random(f"lost store {seed}")
         habits = StoreQuirks(
             failure_share=draw.choice((0, 0.05)),
@@ -94,14 +67,12 @@ class TwoStores(World):
         self.first.on_deleted = self.checker.deleted
         self.mirror.on_created, self.mirror.on_deleted = self.checker.copied, self.checker.pruned
         self.loop = VirtualLoop(self)
-        self._starting = machines.starting
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.refused: set[str] = set()
         """Names of the orchestrators that have exited or refused to start, because the mirror has replaced their store."""
-        self.old = [add_orchestrator(self, machines, plan, n) for n in range(plan.orchestrators)]
-        self.heir = add_orchestrator(self, machines, plan, 0, "heir")
-        memory_bytes = pnode_memory(plan, network, machines.solve)
-        self.pnodes = [add_pnode(self, machines, plan, n, memory_bytes) for n in range(plan.pnodes)]
+        self.old = [self.add_orchestrator(number) for number in range(plan.orchestrators)]
+        self.heir = self.add_orchestrator(0, "heir")
+        self.pnodes = [self.add_pnode(number) for number in range(plan.pnodes)]
         parts = [
             *map(shard_key, described.shard_sizes()),
             *(tokenizer_key(t.sha256) for t in (described.tokenizer,) if t),
@@ -109,19 +80,11 @@ class TwoStores(World):
         self.first.objects |= dict.fromkeys(parts, b"rows") | {manifest_key(described.id): described.to_bytes()}
         if plan.community:
             self.first.objects |= community.members(pnode.peer for pnode in self.pnodes)
-        base = "" if plan.recipe.lora is None else "base"
-        if base:
-            self.first.objects |= releases.stored(base, network, oracle, 1, described.tokenizer)
+        self.base = "" if plan.recipe.lora is None else "base"
+        if self.base:
+            self.first.objects |= releases.stored(self.base, self.model, oracle, 1, described.tokenizer)
         for name, store in (("first", self.first), ("mirror", self.mirror)):
             store.objects[IDENTITY_KEY] = json_bytes({"format": 1, "id": name})
-        self.client = partial(
-            TrainingClient,
-            self,
-            definition=canonical_json(network.definition),
-            dataset=described.id,
-            checkers=self.checker.sessions[0],
-            init_from=base,
-        )
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
         if isinstance(effect, e.StopUpload):
@@ -154,10 +117,10 @@ class TwoStores(World):
 
         while True:
             try:
-                process.lineage, mirror = await self._starting.begin(
+                process.lineage, mirror = await self._machines.starting.begin(
                     store,
                     None if process is self.heir else second.url,
-                    sure=await self._starting.refuse_if_continued(store, open, self.limits),
+                    sure=await self._machines.starting.refuse_if_continued(store, open, self.limits),
                     peer=process.peer,
                     open=open,
                     limits=self.limits,
@@ -182,7 +145,8 @@ def _plan(seed: int, only: Only) -> Scenario:
     plan, draw = only.of(scenario(seed)), random.Random(f"lost plan {seed}")
     recipe = replace(plan.recipe, steps=draw.randint(6, 16), checkpoint_every=draw.randint(1, 3))
     limits = replace(plan.limits, mirror_interval_s=draw.choice((0.02, 0.2, 2.0)))
-    return replace(plan, recipe=recipe, second=None, limits=limits, classes=1, orchestrators=min(plan.orchestrators, 2))
+    plan = replace(plan, second=None, classes=1, scatter=False, not_finite=False)
+    return replace(plan, recipe=recipe, limits=limits, orchestrators=min(plan.orchestrators, 2))
 
 
 class _LossScript:
@@ -196,7 +160,7 @@ class _LossScript:
         """The client that repeats the original training request at the orchestrator that has taken over the mirror."""
         self.over = False
         self._step = draw.randint(0, plan.recipe.steps)
-        self._first = world.client(world.old)
+        self._first = world.client(world.old, init_from=world.base)
         for process in world.old:
             world.at_us(draw.randint(0, S // 2), partial(world.launch, process))
         for process in world.pnodes:
@@ -248,7 +212,7 @@ class _LossScript:
         if world.heir.machine is None:
             self._later(S, self._continued)
             return
-        self.client = world.client([world.heir])
+        self.client = world.client([world.heir], init_from=world.base)
         if self.loss == "eroded":
             self.client.forgotten = self._steps_without_losses()
         self.client.start()
@@ -295,7 +259,7 @@ def run_lost_store(
     """Run a seed until its end or the first violation."""
     plan = _plan(seed, only or Only())
     world = TwoStores(seed, plan, load(tuple(patches)), trace)
-    script, violation = _LossScript(world, plan), ""
+    script, violation = _LossScript(world, plan), None
     allowance_us = 120 * S + 2 * plan.recipe.steps * slowest_us(plan, world.oracles[0].network)
     try:
         if not world.run(lambda: script.last_us + allowance_us, script.done):
@@ -307,21 +271,15 @@ def run_lost_store(
             raise Violation("LiveAndCalm", what if CONTINUED in world.mirror.objects else "the mirror is not continued")
         world.checker.finished()
     except Violation as error:
-        violation = str(error) if str(error).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {error}"
+        violation = error
     world.loop.end()
     entries = world.checker.sessions[0].log
-    return LostStoreResult(
-        seed=seed,
-        violation=violation,
-        trace_digest=world.trace_digest(),
-        trace=tuple(map(trace_line, world.lines)) if violation or trace else (),
-        stats={
-            "virtual_s": world.now_us / 1e6,
-            "events": world.handled,
-            "ended": "" if script.client is None else script.client.ended,
-            "faults": (f"store {script.loss}",),
-            "entries": len(entries),
-            "rollbacks": sum(entry.kind == "Rollback" for entry in entries),
-            "continued_from": world.checker.began_at,
-        },
+    result = world.result(
+        violation,
+        ended="" if script.client is None else script.client.ended,
+        faults=(f"store {script.loss}",),
+        entries=len(entries),
+        rollbacks=sum(entry.kind == "Rollback" for entry in entries),
+        continued_from=world.checker.began_at,
     )
+    return replace(result, lost_store=True)

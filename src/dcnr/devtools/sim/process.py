@@ -37,6 +37,15 @@ class StartArguments:
     clock_s: float
     """Offset of the simulated process's monotonic clock from virtual time, in seconds."""
 
+    def for_orchestrator(self) -> dict[str, Any]:
+        return self._common() | {"addresses": (self.address,), "secret": self.secret}
+
+    def for_pnode(self) -> dict[str, Any]:
+        return self._common() | {"capabilities": self.capabilities, "fence": self.fence}
+
+    def _common(self) -> dict[str, Any]:
+        return {"peer": self.peer, "incarnation": self.incarnation, "seed": self.seed}
+
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class ServingProcess:
@@ -64,7 +73,7 @@ class Process:
     build: Callable[[StartArguments], Any]
     local: bool = True
     """Whether the PNode registers over loopback, as one on the orchestrator's machine does."""
-    speed: float
+    speed: float = 1.0
     """Factor by which this simulated PNode's compute times are multiplied; larger is slower."""
     home: dict[str, bytes] = field(default_factory=dict)
     snapshots: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)

@@ -55,6 +55,7 @@ class SeedResult:
     trace: tuple[str, ...]
     stats: dict[str, Any]
     only: Only = WHOLE
+    lost_store: bool = False
 
     @property
     def ok(self) -> bool:
@@ -72,7 +73,7 @@ class SeedResult:
     def replay(self) -> str:
         """The ``dcnr simulate`` command that repeats this simulator run."""
         part = f" --only {self.only}" if self.only != WHOLE else ""
-        return f"dcnr simulate --seeds {self.seed}..{self.seed}{part}"
+        return f"dcnr simulate{' --lost-store' * self.lost_store} --seeds {self.seed}..{self.seed}{part}"
 
     @property
     def invariant(self) -> str:
@@ -199,37 +200,106 @@ def _garbage_at_the_end() -> Iterator[None]:
             gc.enable()
 
 
+class ScenarioWorld(World):
+    """The world of a scenario, with its model, dataset and oracles. ``checks_delays``: slow moves and peer snapshots are violations."""
+
+    def __init__(self, plan: Scenario, seed: int, machines: Machines, trace: bool, *, checks_delays: bool) -> None:
+        self.model, self.manifest = analyse(plan.definition), dataset(plan.context)
+        rows = DatasetInfo(dataset=self.manifest.id, rows_train=self.manifest.rows("train", plan.context))
+        oracles = [Oracle(self.model, each, rows) for each in plan.recipes]
+        solve = _memoized(machines.solve)
+        not_finite = None
+        if plan.not_finite and (updated := oracles[0].kernels.updated):
+            not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % plan.recipe.steps)
+        super().__init__(
+            seed=seed,
+            oracles=oracles,
+            limits=plan.limits,
+            planner=partial(_scattered, solve, random.Random(f"placements {seed}")) if plan.scatter else solve,
+            columns=columns(plan.context),
+            latency_us=plan.latency_us,
+            store_delay_us=plan.store_delay_us,
+            store_quirks=plan.store_quirks,
+            compute_us=plan.compute_us,
+            keep_us=plan.keep_us,
+            not_finite=not_finite,
+            patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000 if checks_delays else 0,
+            move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],
+            community=plan.community,
+            trace=trace,
+        )
+        self._plan, self._seed, self._machines = plan, seed, machines
+        self._memory_bytes = pnode_memory(plan, self.model, solve)
+
+    def client(self, orchestrators: list[Process], number: int = 0, **options: Any) -> TrainingClient:
+        """Create a client for the session ``number``, counted from 0."""
+        definition, checkers = canonical_json(self.model.definition), self.checker.sessions[number]
+        return TrainingClient(self, orchestrators, definition, self.manifest.id, checkers, **options)
+
+    def add_orchestrator(self, number: int, name: str = "") -> Process:
+        plan = self._plan
+        name = name or (f"orchestrator-{number + 1}" if plan.orchestrators > 1 else "orchestrator")
+
+        def build(start: StartArguments) -> Any:
+            return self._machines.orchestrator(
+                limits=plan.limits,
+                wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
+                on_phase=self.checker.phase,
+                lineage=process.lineage,
+                **start.for_orchestrator(),
+                **(community.orchestrator(start) if plan.community else {}),
+            )
+
+        process = self.spawn("orchestrator", f"{name}:50050", capabilities_of(name, "", 0, 1.0), build)
+        return process
+
+    def add_pnode(self, number: int) -> Process:
+        plan = self._plan
+        capabilities = capabilities_of(
+            f"pnode-{number + 1}", _class(plan, number), self._memory_bytes, plan.speeds[number]
+        )
+        if plan.recipe.gradient_bits:
+            capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
+        if plan.machines:
+            portable, gpu = plan.machines[number]
+            capabilities = replace(
+                capabilities,
+                libraries=("simulated",),
+                portable_class=PORTABLE_CLASS * portable,
+                portable_gflops=capabilities.gflops / (1 + number % 2),
+                accelerator=gpu,
+            )
+
+        def build(start: StartArguments) -> Any:
+            return self._machines.pnode(
+                bootstrap=tuple(p.address for p in self.processes if p.role == "orchestrator"),
+                continuation=process.home.get(CONTINUATION),
+                limits=plan.limits,
+                secret=start.secret,
+                **start.for_pnode(),
+                **(community.member(start) if plan.community else {}),
+            )
+
+        process = self.spawn("pnode", f"127.0.0.{number + 1}:50051", capabilities, build, speed=plan.speeds[number])
+        return process
+
+    def result(self, violation: Violation | None, **stats: Any) -> SeedResult:
+        """Return the result of the finished run, with ``stats`` among its statistics."""
+        return SeedResult(
+            seed=self._seed,
+            violation=str(self.blame(None, violation)) if violation else "",
+            trace_digest=self.trace_digest(),
+            trace=tuple(map(trace_line, self.lines)) if violation or self._trace else (),
+            stats={"virtual_s": self.now_us / 1e6, "events": self.handled, **stats},
+        )
+
+
 def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResult:
-    network = analyse(plan.definition)
-    recipe = plan.recipe
-    manifest = dataset(plan.context)
-    rows = DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
-    oracles = [Oracle(network, each, rows) for each in plan.recipes]
-    solve = _memoized(machines.solve)
-    not_finite = None
-    if plan.not_finite and (updated := oracles[0].kernels.updated):
-        not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % recipe.steps)
-    world = World(
-        seed=seed,
-        oracles=oracles,
-        limits=plan.limits,
-        planner=partial(_scattered, solve, random.Random(f"placements {seed}")) if plan.scatter else solve,
-        columns=columns(plan.context),
-        latency_us=plan.latency_us,
-        store_delay_us=plan.store_delay_us,
-        store_quirks=plan.store_quirks,
-        compute_us=plan.compute_us,
-        keep_us=plan.keep_us,
-        not_finite=not_finite,
-        patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000,
-        move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],
-        community=plan.community,
-        trace=trace,
-    )
+    world = ScenarioWorld(plan, seed, machines, trace, checks_delays=True)
+    network, manifest, oracles, not_finite = world.model, world.manifest, world.oracles, world.not_finite
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
-    memory_bytes = pnode_memory(plan, network, solve)
-    orchestrators = [add_orchestrator(world, machines, plan, number) for number in range(plan.orchestrators)]
-    pnodes = [add_pnode(world, machines, plan, number, memory_bytes) for number in range(plan.pnodes)]
+    orchestrators = [world.add_orchestrator(number) for number in range(plan.orchestrators)]
+    pnodes = [world.add_pnode(number) for number in range(plan.pnodes)]
     if plan.community:
         world.store.objects.update(community.members(pnode.peer for pnode in pnodes))
     if plan.trusted:
@@ -238,23 +308,13 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         pnodes[number].misbehave = kind
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
         process.clock_ppm = clock_ppm
-    definition = canonical_json(network.definition)
     released = plan.released or any(each.lora for each in plan.recipes)
-    nonces = ("the-only-session", "the-other-session")
+    nonces, firsts = ("the-only-session", "the-other-session"), (0, int(plan.apart))
     clients = [
-        TrainingClient(
-            world,
-            orchestrators,
-            definition,
-            manifest.id,
-            checkers,
-            nonce,
-            first,
-            init_from=f"release {number}" if released else "",
+        world.client(
+            orchestrators, n, nonce=nonces[n], first_orchestrator=firsts[n], init_from=f"release {n + 1}" * released
         )
-        for number, (checkers, nonce, first) in enumerate(
-            zip(world.checker.sessions, nonces, (0, int(plan.apart)), strict=False), 1
-        )
+        for n in range(len(oracles))
     ]
     for number, each in enumerate(oracles if released else (), 1):
         world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
@@ -287,7 +347,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         return not world.checker.stuck_flows() and not any(p.table.live() for p in world.live_processes())
 
     allowance_us = _allowance_us(plan, oracles[0].network)
-    violation = ""
+    violation = None
     try:
         for process in (*orchestrators, *(pnode for pnode in pnodes if pnode not in faults.late)):
             world.at_us(world.random.randint(0, 500_000), partial(world.start, process))
@@ -302,34 +362,27 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
             _check_ending(client, faults, not_finite is not None or any(kind == NAN for _, kind in plan.liars))
         world.checker.at_end()
     except Violation as error:
-        violation = str(error) if str(error).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {error}"
+        violation = error
     inference_clients.end()
-    return SeedResult(
-        seed=seed,
-        violation=violation,
-        trace_digest=world.trace_digest(),
-        trace=tuple(trace_line(entry) for entry in world.lines) if violation or trace else (),
-        stats={
-            "virtual_s": world.now_us / 1e6,
-            "events": world.handled,
-            "sessions": len(clients),
-            "questions": questions,
-            "ended": " and ".join(dict.fromkeys(client.ended for client in clients)),
-            "reason": "; ".join(filter(None, (client.reason for client in clients))),
-            "waited": sum("waiting" in client.events for client in clients),
-            "faults": tuple(faults.struck),
-            "rollbacks": sum(each.rollbacks for each in world.checker.sessions),
-            "entries": sum(len(each.log) for each in world.checker.sessions),
-            "acquires": max(each.acquires for each in world.checker.sessions),
-            "marks": world.liveness.completed,
-            "ghosts": world.store.ghosts,
-            "list_lags": world.store.list_lags,
-            "wrong": world.checker.wrong,
-            "wrong_at_end": world.checker.wrong_at_end,
-            "quarantined": world.checker.quarantined,
-            "corrections": world.checker.corrections,
-            "recomputed": world.checker.recomputed,
-        },
+    return world.result(
+        violation,
+        sessions=len(clients),
+        questions=questions,
+        ended=" and ".join(dict.fromkeys(client.ended for client in clients)),
+        reason="; ".join(filter(None, (client.reason for client in clients))),
+        waited=sum("waiting" in client.events for client in clients),
+        faults=tuple(faults.struck),
+        rollbacks=sum(each.rollbacks for each in world.checker.sessions),
+        entries=sum(len(each.log) for each in world.checker.sessions),
+        acquires=max(each.acquires for each in world.checker.sessions),
+        marks=world.liveness.completed,
+        ghosts=world.store.ghosts,
+        list_lags=world.store.list_lags,
+        wrong=world.checker.wrong,
+        wrong_at_end=world.checker.wrong_at_end,
+        quarantined=world.checker.quarantined,
+        corrections=world.checker.corrections,
+        recomputed=world.checker.recomputed,
     )
 
 
@@ -369,78 +422,6 @@ def _check_ending(client: TrainingClient, faults: Faults, not_finite: bool) -> N
 
 def peer_id(seed: int) -> PeerId:
     return PeerId(f"{seed:032x}")
-
-
-def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: int, name: str = "") -> Process:
-    name = name or (f"orchestrator-{number + 1}" if plan.orchestrators > 1 else "orchestrator")
-
-    def build(start: StartArguments) -> Any:
-        return machines.orchestrator(
-            peer=start.peer,
-            incarnation=start.incarnation,
-            addresses=(start.address,),
-            secret=start.secret,
-            limits=plan.limits,
-            seed=start.seed,
-            wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
-            on_phase=world.checker.phase,
-            lineage=process.lineage,
-            **(community.orchestrator(start) if plan.community else {}),
-        )
-
-    process = Process(
-        name=name,
-        role="orchestrator",
-        peer=peer_id(world.random.getrandbits(128)),
-        address=f"{name}:50050",
-        capabilities=capabilities_of(name, "", 0, 1.0),
-        build=build,
-        speed=1.0,
-    )
-    world.add(process)
-    return process
-
-
-def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, memory_bytes: int) -> Process:
-    name = f"pnode-{number + 1}"
-    capabilities = capabilities_of(name, _class(plan, number), memory_bytes, plan.speeds[number])
-    if plan.recipe.gradient_bits:
-        capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
-    if plan.machines:
-        portable, gpu = plan.machines[number]
-        capabilities = replace(
-            capabilities,
-            libraries=("simulated",),
-            portable_class=PORTABLE_CLASS * portable,
-            portable_gflops=capabilities.gflops / (1 + number % 2),
-            accelerator=gpu,
-        )
-
-    def build(start: StartArguments) -> Any:
-        return machines.pnode(
-            peer=start.peer,
-            incarnation=start.incarnation,
-            capabilities=start.capabilities,
-            bootstrap=tuple(p.address for p in world.processes if p.role == "orchestrator"),
-            fence=start.fence,
-            continuation=process.home.get(CONTINUATION),
-            limits=plan.limits,
-            seed=start.seed,
-            secret=start.secret,
-            **(community.member(start) if plan.community else {}),
-        )
-
-    process = Process(
-        name=name,
-        role="pnode",
-        peer=peer_id(world.random.getrandbits(128)),
-        address=f"127.0.0.{number + 1}:50051",
-        capabilities=capabilities,
-        build=build,
-        speed=plan.speeds[number],
-    )
-    world.add(process)
-    return process
 
 
 def capabilities_of(name: str, numeric_class: str, memory_bytes: int, speed: float) -> Capabilities:

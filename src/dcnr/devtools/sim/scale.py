@@ -304,42 +304,16 @@ class ScaleWorld(Driver):
 
     def _add(self, role: str, number: int, line: Bandwidth, build: Callable[[StartArguments], Any]) -> Process:
         name = f"{role}-{len(self.processes)}"
-        process = Process(
-            name=name,
-            role=role,
-            peer=peer_id(self.random.getrandbits(128)),
-            address=f"{name}:50051",
-            capabilities=self._setting.capabilities(name, number),
-            build=build,
-            speed=1.0,
-            local=False,
-        )
-        self.add(process)
         self._lines.connect(name, line)
-        return process
+        return self.spawn(role, f"{name}:50051", self._setting.capabilities(name, number), build, local=False)
 
     def _build_orchestrator(self, start: StartArguments) -> OrchestratorMachine:
-        return OrchestratorMachine(
-            peer=start.peer,
-            incarnation=start.incarnation,
-            addresses=(start.address,),
-            secret=start.secret,
-            limits=self.limits,
-            seed=start.seed,
-            **(community.orchestrator(start) if self._setting.trusted_every else {}),
-        )
+        member = community.orchestrator(start) if self._setting.trusted_every else {}
+        return OrchestratorMachine(limits=self.limits, **start.for_orchestrator(), **member)
 
     def _build_pnode(self, start: StartArguments) -> PNodeMachine:
-        return PNodeMachine(
-            peer=start.peer,
-            incarnation=start.incarnation,
-            capabilities=start.capabilities,
-            bootstrap=(self._orchestrator.address,),
-            fence=start.fence,
-            limits=self.limits,
-            seed=start.seed,
-            **(community.member(start) if self._setting.trusted_every else {}),
-        )
+        member = community.member(start) if self._setting.trusted_every else {}
+        return PNodeMachine(bootstrap=(self._orchestrator.address,), limits=self.limits, **start.for_pnode(), **member)
 
     def _join(self, number: int) -> None:
         process = self._add("pnode", number, self._setting.line, self._build_pnode)

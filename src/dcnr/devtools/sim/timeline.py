@@ -11,10 +11,11 @@ from collections.abc import Callable
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.devtools.sim.process import Process, Reply
+from dcnr.devtools.sim.process import Process, Reply, StartArguments
 from dcnr.devtools.sim.trace import brief
 from dcnr.ids import PeerId
 from dcnr.machine import Event, Request
+from dcnr.protocol.messages import Capabilities
 
 TraceEntry = tuple[int, str, str, Any]
 """An entry of the trace: microseconds, process, text, and subject."""
@@ -91,6 +92,15 @@ class Timeline(ABC):
     def add(self, process: Process) -> None:
         self.processes.append(process)
         self.by_peer.setdefault(process.peer, process)
+
+    def spawn(
+        self, role: str, address: str, offered: Capabilities, build: Callable[[StartArguments], Any], **more: Any
+    ) -> Process:
+        """Add a process with a random peer id, named after its host. It does not run yet."""
+        name, peer = offered.hostname, PeerId(f"{self.random.getrandbits(128):032x}")
+        process = Process(name=name, role=role, peer=peer, address=address, capabilities=offered, build=build, **more)
+        self.add(process)
+        return process
 
     def live_processes(self) -> list[Process]:
         return [p for p in self.processes if p.machine is not None]

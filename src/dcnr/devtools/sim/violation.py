@@ -8,5 +8,3 @@ class Violation(Exception):
 
     def __init__(self, invariant: str, text: str) -> None:
         super().__init__(f"{invariant}: {text}")
-        self.invariant = invariant
-        self.text = text

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State
+from dcnr.devtools.sim.compute import NAN, Digest, ForwardPass, Oracle, State
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
@@ -34,7 +34,7 @@ class Saved:
     segment: Segment
     step: int
     microbatch: int
-    nodes: dict[VNodeId, tuple[Digest, Digest]]
+    passed: ForwardPass
     reads: tuple[Handle, ...]
 
 
@@ -64,13 +64,13 @@ class Executor:
     def _oracle_by(self, recipe: Recipe) -> Oracle:
         return self._oracles[recipe.seed]
 
-    def oracle_of(self, task: tasks.Task) -> Oracle | None:
-        """Return the oracle of a task's session; ``None`` if the task names no session."""
+    def oracle_of(self, task: tasks.Forward | tasks.Backward) -> Oracle:
+        """Return the oracle of a task's session."""
         if isinstance(task, tasks.Backward):
             saved = self._table.get(task.saved)
             assert isinstance(saved, Saved)
             return saved.oracle
-        return self._oracle_by(task.recipe) if isinstance(task, tasks.Load | tasks.Forward | tasks.Update) else None
+        return self._oracle_by(task.recipe)
 
     def handles(self, task: tasks.Task) -> list[Handle]:
         """All handles of a task, which must be valid from its start to its end."""
@@ -192,30 +192,13 @@ class Executor:
         targets = {
             definition.costs[p].node_id: v for p, v in zip(segment.costs, rest[len(segment.inputs) :], strict=True)
         }
-        for position, count in zip(segment.costs, task.valid_targets, strict=True):
-            cost = definition.costs[position].node_id
+        for cost, count in zip(targets, task.valid_targets, strict=True):
             key = (oracle.recipe.seed, cost)
             if task.training and self._valid_targets.setdefault(key, count) != count:
                 raise Violation("Oracle", f"valid targets of {cost} change from {self._valid_targets[key]} to {count}")
         weights = {v: (s.earlier if task.training else "") or s.weights for v, s in states.items()}
-        nodes: dict[VNodeId, tuple[Digest, Digest]] = {}
-        losses: dict[VNodeId, float] = {}
-        correct: dict[VNodeId, tuple[int, ...]] = {}
-        for vnode in segment.vnodes:
-            info = network.vnodes[vnode]
-            inputs = [entering[vnode, s] if e is None else edges[e] for s, e in enumerate(info.in_edges)]
-            if vnode in targets:
-                inputs.append(targets[vnode])
-            read = kernels.weights_of(info, weights)
-            nodes[vnode] = (read, kernels.saved(info, inputs, task.step, task.first_row))
-            for slot, out in enumerate(info.out_edges):
-                value = kernels.output(info, read, inputs, slot, task.step, task.first_row)
-                if vnode in targets and slot == kernels.costs[vnode].slot_id:
-                    losses[vnode] = kernels.loss(value)
-                    correct[vnode] = kernels.correct(value, task.top_k) if task.top_k else ()
-                for edge in out:
-                    edges[edge] = value
-        outputs = tuple(self._edge_tensor(oracle, e, edges[e], "forward") for e in segment.out_edges)
+        passed = kernels.forward(segment.vnodes, weights, edges, entering, targets, task.step, task.first_row)
+        outputs = tuple(self._edge_tensor(oracle, e, passed.edges[e], "forward") for e in segment.out_edges)
         saved = None
         if segment.backward and task.training:
             kept = Saved(
@@ -223,7 +206,7 @@ class Executor:
                 segment=segment,
                 step=task.step,
                 microbatch=task.microbatch,
-                nodes=nodes,
+                passed=passed,
                 reads=tuple(h for _, h in task.states),
             )
             size = sum(network.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
@@ -232,9 +215,9 @@ class Executor:
             outputs=outputs,
             results=(),
             saved=saved,
-            losses=tuple(losses[definition.costs[p].node_id] for p in segment.costs),
+            losses=tuple(passed.losses[cost] for cost in targets),
             seconds=0.0,
-            correct=tuple(correct[definition.costs[p].node_id] for p in segment.costs),
+            correct=tuple(kernels.correct(passed.outputs[cost], task.top_k) if task.top_k else () for cost in targets),
             measures=_measures(task.measured),
         )
 
@@ -257,17 +240,8 @@ class Executor:
             )
         self._check_versions(oracle, states, task.step, f"backward of {segment.vnodes}")
         gradients = {e: self._table.get(t.handle) for e, t in zip(segment.grads_in, task.grads, strict=True)}
-        for vnode in reversed(segment.vnodes):
-            info = network.vnodes[vnode]
-            incoming = kernels.incoming(info, gradients)
-            if incoming is None:
-                continue
-            read, kept = saved.nodes[vnode]
-            for slot, edge in enumerate(info.in_edges):
-                if edge is not None and edge in network.gradient_edges:
-                    gradients[edge] = kernels.input_gradient(info, read, kept, incoming, slot)
-            for holder in kernels.holders(info):
-                value = kernels.weight_gradient(info, read, kept, incoming)
+        for vnode, value in kernels.backward(saved.passed, gradients).items():
+            for holder in kernels.holders(network.vnodes[vnode]):
                 self._add(states[holder], vnode, task.step, task.microbatch, value)
         self._table.release(task.saved)
         grads = tuple(self._edge_tensor(oracle, e, gradients[e], "gradient") for e in segment.grads_out)

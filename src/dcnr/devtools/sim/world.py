@@ -66,7 +66,7 @@ class World(Driver):
         self.oracles = oracles
         self._compute_us = compute_us
         self._keep_us = keep_us
-        self._not_finite = not_finite
+        self.not_finite = not_finite
         self._disks_fail = disks_fail
         self.liveness = LivenessChecker(self, patience_us, move_us, community)
         self.checker = WorldChecker(self, self.store, self.liveness, oracles)
@@ -84,14 +84,14 @@ class World(Driver):
         if process.misbehave:
             process.executor = MisbehavingExecutor(process.table, self.oracles, process.misbehave)
         else:
-            process.executor = Executor(process.table, self.oracles, self._not_finite, all_honest=not self.has_liars)
+            process.executor = Executor(process.table, self.oracles, self.not_finite, all_honest=not self.has_liars)
         process.model = ModelExecutor(
             process.table,
             self.oracles,
             process.snapshots,
             process.guarded,
             process.weights,
-            self._not_finite,
+            self.not_finite,
             all_honest=not self.has_liars,
             misbehave=process.misbehave,
         )
@@ -167,13 +167,11 @@ class World(Driver):
         if process.machine is not None:
             self._arm(process)
 
-    def blame(self, process: Process, violation: Violation) -> Violation:
-        """Return the violation with the time and the process in its message, unless it already has them."""
-        if violation.args and str(violation.args[0]).startswith("t="):
-            return violation
-        located = Violation(violation.invariant, violation.text)
-        located.args = (f"t={self.now_us / 1e6:.6f} {process.name}: {violation.invariant}: {violation.text}",)
-        return located
+    def blame(self, process: Process | None, violation: Violation) -> Violation:
+        """Add the time and the process to a violation's message, unless it already has them, and return the violation."""
+        if not str(violation).startswith("t="):
+            violation.args = (f"t={self.now_us / 1e6:.6f} {process.name if process else 'world'}: {violation}",)
+        return violation
 
     def _created(self, key: str, data: bytes) -> None:
         if key.startswith("sessions/"):
