@@ -11,9 +11,9 @@ from dcnr.devtools.sim import community
 from dcnr.devtools.sim.checkers import SessionChecker
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Effect, Emit, Send
@@ -86,18 +86,17 @@ class Stage:
         self.lines: list[str] = []
         self.sent: list[tuple[Process, PeerId, m.Message]] = []
         """Everything that was sent, also what ``lines`` leaves out: sender, receiver, message."""
+        compute_us = (round(1e6 * compute_s),) * 2
         self.world = World(
+            Conditions(
+                limits=self.limits, latency_us=(1_000, 1_000), store_delay_us=(2_000, 2_000), compute_us=compute_us
+            ),
             seed=seed,
             oracles=(
                 Oracle(network, recipe, DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", context))),
             ),
-            limits=self.limits,
             planner=halves,
             columns={column.name: (column.shape, column.dtype) for column in manifest.columns_for(context)},
-            latency_us=(1_000, 1_000),
-            store_delay_us=(2_000, 2_000),
-            store_quirks=StoreQuirks(),
-            compute_us=(round(1e6 * compute_s), round(1e6 * compute_s)),
             disks_fail=False,
         )
         self.world.store.objects |= {} if data is None else data.objects

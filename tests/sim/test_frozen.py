@@ -95,7 +95,9 @@ def test_a_session_waits_and_says_why_while_all_disks_are_too_small_for_the_base
             reserve(caches, process, effect)
         else:
             caches._world.checker.causes += 1  # It may cost a rollback.
-            caches._deliver(process, WeightsReserved(id=effect.id, objects=(), problem="no room" * bool(effect.wanted)))
+            caches._world.post(
+                1_000, process, WeightsReserved(id=effect.id, objects=(), problem="no room" * bool(effect.wanted))
+            )
         assert len(seen.of("placed")) < 8
 
     monkeypatch.setattr(WeightCaches, "reserve", small)

@@ -14,10 +14,9 @@ from dcnr import machine as e
 from dcnr.config import LIMITS
 from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
-from dcnr.devtools.sim.driver import Driver
+from dcnr.devtools.sim.driver import Conditions, Driver
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import capabilities_of, peer_id
-from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.membership.reachability import near_address, relayed_address
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
@@ -48,15 +47,9 @@ class Club(Driver):
     data: ThrottledDataService
 
     def __init__(self, sizes: dict[str, int] = BASE, line: Bandwidth = HOME, **limits: Any) -> None:
-        super().__init__(
-            seed=1,
-            limits=replace(LIMITS, **{name: 30 * getattr(LIMITS, name) for name in SLOW} | limits),
-            planner=lambda problem: "",
-            latency_us=(10_000, 40_000),
-            store_delay_us=(1_000, 5_000),
-            store_quirks=StoreQuirks(),
-            trace=False,
-        )
+        slowed = replace(LIMITS, **{name: 30 * getattr(LIMITS, name) for name in SLOW} | limits)
+        conditions = Conditions(limits=slowed, latency_us=(10_000, 40_000), store_delay_us=(1_000, 5_000))
+        super().__init__(conditions, seed=1, planner=lambda problem: "")
         self.sizes, self.old = sizes, False
         self.lines_of = SharedBandwidth(self, 100_000)
         self.data = ThrottledDataService(self, self.store, self.network, {}, self.lines_of)

@@ -10,6 +10,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
 from dcnr.devtools.sim.store import StoreQuirks
@@ -107,15 +108,17 @@ CAPABILITIES = Capabilities(
 def a_world(seed: int, failure_share: float = 0.0) -> World:
     network = analyse(mlp(4, [4], 4).definition())
     return World(
+        Conditions(
+            limits=Limits(),
+            latency_us=(1_000, 30_000),
+            store_delay_us=(1_000, 10_000),
+            store_quirks=StoreQuirks(failure_share=failure_share),
+            compute_us=(1, 2),
+        ),
         seed=seed,
         oracles=(Oracle(network, Recipe(steps=1), DatasetInfo(dataset=dataset(0).id, rows_train=10)),),
-        limits=Limits(),
         planner=lambda problem: problem,
         columns={},
-        latency_us=(1_000, 30_000),
-        store_delay_us=(1_000, 10_000),
-        store_quirks=StoreQuirks(failure_share=failure_share),
-        compute_us=(1, 2),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from abc import abstractmethod
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -25,26 +26,29 @@ from dcnr.session.grants import AccessControl
 Planner = Callable[[Any], Any]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """The limits of a simulated world, the anomalies of its store, and the ranges from which it draws its delays."""
+
+    limits: Limits
+    latency_us: tuple[int, int]
+    store_delay_us: tuple[int, int]
+    store_quirks: StoreQuirks = StoreQuirks()
+    compute_us: tuple[int, int] = (0, 0)
+    keep_us: tuple[int, int] = (500, 30_000)
+    """Range of the time to write a state to disk: from a few kilobytes to so many megabytes that steps pass meanwhile."""
+
+
 class Driver(Timeline):
     """Base class of simulated worlds: starts and stops processes, arms their timers, and performs their network, store and disk effects."""
 
     data: DataService
 
-    def __init__(
-        self,
-        *,
-        seed: int,
-        limits: Limits,
-        planner: Planner,
-        latency_us: tuple[int, int],
-        store_delay_us: tuple[int, int],
-        store_quirks: StoreQuirks,
-        trace: bool,
-    ) -> None:
-        super().__init__(seed, limits, trace)
+    def __init__(self, conditions: Conditions, seed: int, planner: Planner, trace: bool = False) -> None:
+        super().__init__(seed, conditions.limits, trace)
         self.planner = planner
-        self.network = Network(self, latency_us)
-        self.store = Store(self, store_delay_us, store_quirks, seed)
+        self.network = Network(self, conditions.latency_us)
+        self.store = Store(self, conditions.store_delay_us, conditions.store_quirks, seed)
         self._store_effects = StoreEffects(self, self.store)
         self.weight_caches = WeightCaches(self)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from functools import reduce
 from typing import Any
 
 from dcnr.devtools.sim.checkers import WorldChecker
@@ -29,10 +30,7 @@ def _entries(objects: Mapping[str, bytes], session: SessionId) -> list[Entry]:
 
 
 def _session_state(entries: list[Entry]) -> SessionState:
-    state = SessionState()
-    for entry in entries:
-        state = apply_entry(state, entry)
-    return state
+    return reduce(apply_entry, entries, SessionState())
 
 
 def _commit(entry: Entry) -> Base:

@@ -212,16 +212,11 @@ class ScenarioWorld(World):
         if plan.not_finite and (updated := oracles[0].kernels.updated):
             not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % plan.recipe.steps)
         super().__init__(
+            plan,
             seed=seed,
             oracles=oracles,
-            limits=plan.limits,
             planner=partial(_scattered, solve, random.Random(f"placements {seed}")) if plan.scatter else solve,
             columns=columns(plan.context),
-            latency_us=plan.latency_us,
-            store_delay_us=plan.store_delay_us,
-            store_quirks=plan.store_quirks,
-            compute_us=plan.compute_us,
-            keep_us=plan.keep_us,
             not_finite=not_finite,
             patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000 if checks_delays else 0,
             move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],

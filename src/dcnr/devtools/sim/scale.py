@@ -19,10 +19,9 @@ from dcnr.config import LIMITS, Limits
 from dcnr.devtools.sim import community, fleet, releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
 from dcnr.devtools.sim.cost_model import BASE, CostModel, CostModelExecutor, kind_of
-from dcnr.devtools.sim.driver import Driver
+from dcnr.devtools.sim.driver import Conditions, Driver
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import capabilities_of, dataset, peer_id
-from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import Sha256
@@ -211,15 +210,8 @@ class ScaleWorld(Driver):
 
     def __init__(self, setting: ScaleSetting, seed: int, clock: Callable[[], float] = lambda: 0.0) -> None:
         """Build the world. ``clock`` returns the CPU seconds of this process, which are measured but influence nothing."""
-        super().__init__(
-            seed=seed,
-            limits=setting.limits,
-            planner=partial(self._timed, 1, solve),
-            latency_us=setting.latency_us,
-            store_delay_us=_STORE_DELAY_US,
-            store_quirks=StoreQuirks(),
-            trace=False,
-        )
+        conditions = Conditions(limits=setting.limits, latency_us=setting.latency_us, store_delay_us=_STORE_DELAY_US)
+        super().__init__(conditions, seed, partial(self._timed, 1, solve))
         self._setting = setting
         self._clock = clock
         problem = setting.problem()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model.analysis import analyse
@@ -39,7 +40,7 @@ class ScenarioFault:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scenario:
+class Scenario(Conditions):
     """Everything that a seed determines before the world starts."""
 
     definition: Definition
@@ -51,19 +52,12 @@ class Scenario:
     speeds: tuple[float, ...]
     memory_share: float
     """Memory of each simulated PNode, as a multiple of the least with which all of them together can hold one session; 0 = plenty."""
-    latency_us: tuple[int, int]
-    store_delay_us: tuple[int, int]
-    store_quirks: StoreQuirks
-    compute_us: tuple[int, int]
-    keep_us: tuple[int, int]
-    """Range of the time to write a state to disk: from a few kilobytes to so many megabytes that steps pass meanwhile."""
     not_finite: bool
     faults: tuple[ScenarioFault, ...]
     scatter: bool
     """Whether placements are random instead of computed, because no placement may influence a bit."""
     breaks_us: tuple[int, ...]
     """Times at which a link breaks and can be opened again at once, which must only cost repeated messages."""
-    limits: Limits
     second: Recipe | None = None
     """Recipe of a second concurrent session with the same model on the same PNodes."""
     apart: bool = False
@@ -236,16 +230,14 @@ class Only:
             yield replace(self, faults=())
         for index in reversed(kept):
             yield replace(self, faults=tuple(i for i in kept if i != index))
-        if now.breaks_us:
-            yield replace(self, breaks=0)
-        if now.store_quirks != StoreQuirks():
-            yield replace(self, habits=0)
-        if now.clocks_ppm:
-            yield replace(self, clocks=0)
-        if now.not_finite:
-            yield replace(self, nonfinite=0)
-        if now.second is not None:
-            yield replace(self, second=0)
+        switches = {
+            "breaks": now.breaks_us,
+            "habits": now.store_quirks != StoreQuirks(),
+            "clocks": now.clocks_ppm,
+            "nonfinite": now.not_finite,
+            "second": now.second,
+        }
+        yield from (replace(self, **cast(Any, {name: 0})) for name, on in switches.items() if on)
         if now.questions:
             yield replace(self, questions=0)
             yield replace(self, questions=now.questions // 2)
@@ -366,7 +358,6 @@ def scenario(seed: int) -> Scenario:
         store_delay_us=draw.choice(((200, 2_000), (5_000, 60_000))),
         store_quirks=StoreQuirks(failure_share=draw.choice((0.0, 0.0, 0.05, 0.2))),
         compute_us=draw.choice(((200, 2_000), (1_000, 30_000), (20_000, 200_000))),
-        keep_us=(500, 30_000),
         not_finite=not_finite,
         faults=faults,
         scatter=memory_share == 0 and draw.random() < 0.7,

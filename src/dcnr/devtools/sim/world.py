@@ -10,16 +10,15 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dcnr import machine as e
-from dcnr.config import Limits
 from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.compute import Oracle, State
 from dcnr.devtools.sim.data_parallel import ModelExecutor
-from dcnr.devtools.sim.driver import Driver, Planner
+from dcnr.devtools.sim.driver import Conditions, Driver, Planner
 from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.replicas import ServingProcesses
-from dcnr.devtools.sim.store import Columns, DataService, StoreQuirks
+from dcnr.devtools.sim.store import Columns, DataService
 from dcnr.devtools.sim.trace import brief
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import Executor, KernelError
@@ -36,17 +35,12 @@ class World(Driver):
 
     def __init__(
         self,
+        conditions: Conditions,
         *,
         seed: int,
         oracles: Sequence[Oracle],
-        limits: Limits,
         planner: Planner,
         columns: Columns,
-        latency_us: tuple[int, int],
-        store_delay_us: tuple[int, int],
-        store_quirks: StoreQuirks,
-        compute_us: tuple[int, int],
-        keep_us: tuple[int, int] = (500, 30_000),
         not_finite: tuple[Any, int] | None = None,
         disks_fail: bool = True,
         patience_us: int = 0,
@@ -54,18 +48,9 @@ class World(Driver):
         community: bool = False,
         trace: bool = False,
     ) -> None:
-        super().__init__(
-            seed=seed,
-            limits=limits,
-            planner=planner,
-            latency_us=latency_us,
-            store_delay_us=store_delay_us,
-            store_quirks=store_quirks,
-            trace=trace,
-        )
+        super().__init__(conditions, seed, planner, trace)
         self.oracles = oracles
-        self._compute_us = compute_us
-        self._keep_us = keep_us
+        self._compute_us, self._keep_us = conditions.compute_us, conditions.keep_us
         self.not_finite = not_finite
         self._disks_fail = disks_fail
         self.liveness = LivenessChecker(self, patience_us, move_us, community)
