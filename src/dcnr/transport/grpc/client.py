@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any
 
 import grpc
-from google.protobuf.message_factory import GetMessageClass
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, Unreachable
@@ -15,20 +13,19 @@ from dcnr.protocol.messages import Message
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, proto_class, to_proto
 from dcnr.transport.grpc.generated import services_pb2
-from dcnr.transport.grpc.transport import decoded, serialize
+from dcnr.transport.grpc.transport import decoded
 
 if TYPE_CHECKING:
     from dcnr.transport.grpc.credentials import Security
 
-logger = logging.getLogger(__name__)
 _METHODS = {
-    message: (f"/{service.full_name}/{method.name}", GetMessageClass(method.output_type))
+    message: method
     for service in (services_pb2.DESCRIPTOR.services_by_name[name] for name in ("Membership", "Orchestrator"))
     for method in service.methods
     for message in MESSAGE_CLASSES
     if proto_class(message).DESCRIPTOR is method.input_type
 }
-"""RPC path and reply class for each request class."""
+"""The RPC of each request class."""
 
 
 class OrchestratorClient:
@@ -57,10 +54,8 @@ class OrchestratorClient:
 
     async def call(self, message: Message, timeout_s: float | None = None) -> Any:
         """The reply to a unary call; ``timeout_s`` defaults to ``request_timeout_s``."""
-        path, reply = _METHODS[type(message)]
-        call = (await self._connected()).unary_unary(path, serialize, reply.FromString)(
-            to_proto(message), timeout=timeout_s or self._limits.request_timeout_s
-        )
+        start = transport.stub(await self._connected(), _METHODS[type(message)])
+        call = start(to_proto(message), timeout=timeout_s or self._limits.request_timeout_s)
         try:
             return from_proto(decoded(await call))
         except grpc.aio.AioRpcError as error:
@@ -70,8 +65,7 @@ class OrchestratorClient:
 
     async def stream(self, message: Message) -> AsyncGenerator[Any, None]:
         """The replies of a streaming call, until it ends. Leaving the iteration ends the call (``aclose``)."""
-        path, reply = _METHODS[type(message)]
-        call = (await self._connected()).unary_stream(path, serialize, reply.FromString)(to_proto(message))
+        call = transport.stub(await self._connected(), _METHODS[type(message)])(to_proto(message))
         try:
             while (record := await transport.read(call)) is not transport.EOF:
                 yield from_proto(decoded(record))

@@ -26,13 +26,13 @@ from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
 from dcnr.runtime.keys import Certificate, fingerprint
-from dcnr.transport.grpc import proxy, status, transport
+from dcnr.transport.grpc import proxy, transport
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
-from dcnr.transport.grpc.generated import messages_pb2
+from dcnr.transport.grpc.generated import messages_pb2, services_pb2
 from dcnr.transport.grpc.status import with_privacy_advice
 
 METADATA = "dcnr-proof-bin"
-INTRODUCE = "/dcnr.v1.Membership/Introduce"
+_INTRODUCE = services_pb2.DESCRIPTOR.services_by_name["Membership"].methods_by_name["Introduce"]
 _Metadata = tuple[tuple[str, bytes], ...]
 _CALLERS_KEPT = 10_000
 """Most callers whose authentication proofs a server caches as verified. Only members of the community are cached."""
@@ -143,19 +143,10 @@ class Security:
             raise Unreachable(f"{address} does not answer ({with_privacy_advice(_reason(error))})") from error
         sha256, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
         channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
-        try:
-            method = channel.unary_unary(
-                INTRODUCE, messages_pb2.Introduce.SerializeToString, messages_pb2.Introduced.FromString
-            )
-            call = method(to_proto(Introduce()), timeout=self._limits.dial_timeout_s)
-            try:
-                introduced: Introduced = from_proto(await call)
-            except grpc.aio.AioRpcError as error:
-                raise status.from_rpc_error(error, address) from error
-            finally:
-                call.cancel()
-        finally:
-            await channel.close()
+        reply = await transport.call_once(
+            channel, _INTRODUCE, to_proto(Introduce()), address, self._limits.dial_timeout_s
+        )
+        introduced: Introduced = from_proto(reply)
         before = self.community.charters.envelopes
         record = self.community.server(introduced, sha256)
         if self.community.charters.envelopes != before:

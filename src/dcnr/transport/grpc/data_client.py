@@ -6,13 +6,12 @@ import asyncio
 import hashlib
 import io
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 import grpc
-from google.protobuf.message_factory import GetMessageClass
 
 from dcnr.config import LIMITS, Limits
 from dcnr.dataservice.pacer import Pacer
@@ -32,12 +31,13 @@ from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.interrupted import Interrupted
 from dcnr.transport.grpc.presigned import fetch
 from dcnr.transport.grpc.progress import TransferProgress
-from dcnr.transport.grpc.transport import decoded, serialize
+from dcnr.transport.grpc.transport import decoded
 from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 from dcnr.transport.grpc.uploads import OutgoingObject, read, send
 
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
+_METHODS = {m.name: m for name in ("Data", "Serving") for m in services_pb2.DESCRIPTOR.services_by_name[name].methods}
 
 
 class DataClient:
@@ -231,18 +231,31 @@ class DataClient:
 
     # --- one attempt ---------------------------------------------------------------------------------------
 
-    async def _unary(self, name: str, request: Any, peer: PeerId | None = None) -> Any:
-        path, reply = _data_method(name)
+    @asynccontextmanager
+    async def _call(
+        self, address: str, name: str, *request: Any, **options: Any
+    ) -> AsyncIterator[tuple[_Channel, Any]]:
+        """Start an RPC, which ends with the block. Its errors become :class:`DCNRError`, and :class:`Unreachable` if it was canceled."""
+        async with self._connected(address) as connection:
+            call = transport.stub(connection.channel, _METHODS[name])(*request, **options)
+            try:
+                yield connection, call
+            except grpc.aio.AioRpcError as error:
+                raise status.from_rpc_error(error, address) from error
+            except asyncio.CancelledError as error:
+                if transport.cancelled_from_outside():
+                    raise
+                raise Unreachable(f"{address}: the call was cancelled") from error
+            finally:
+                call.cancel()
 
+    async def _unary(self, name: str, request: Any, peer: PeerId | None = None) -> Any:
         async def attempt(address: str, left_s: float) -> Any:
-            async with self._connected(address) as connection:
-                call = connection.channel.unary_unary(path, serialize, reply.FromString)(request, timeout=left_s)
-                try:
-                    with _translated_errors(address):
-                        async with self._monitored(address, connection, call):
-                            return decoded(await call)
-                finally:
-                    call.cancel()
+            async with (
+                self._call(address, name, request, timeout=left_s) as (connection, call),
+                self._monitored(address, connection, call),
+            ):
+                return decoded(await call)
 
         # The user waits, so report an unreachable address at once.
         return await self._retried(peer, attempt, again=(StoreUnavailable,))
@@ -250,45 +263,39 @@ class DataClient:
     async def _streamed(
         self, address: str, name: str, request: Any, left_s: float | None = None
     ) -> AsyncGenerator[Any, None]:
-        path, reply = _data_method(name)
-        async with self._connected(address) as connection:
-            call = connection.channel.unary_stream(path, serialize, reply.FromString)(request, timeout=left_s)
-            try:
-                with _translated_errors(address):
-                    async with self._monitored(address, connection, call):
-                        while (chunk := await transport.read(call)) is not transport.EOF:
-                            connection.monitor.heard()
-                            await self._down.take(decoded(chunk).ByteSize())
-                            yield chunk
-            finally:
-                call.cancel()
+        async with (
+            self._call(address, name, request, timeout=left_s) as (connection, call),
+            self._monitored(address, connection, call),
+        ):
+            while (chunk := await self._receive(connection, call)) is not transport.EOF:
+                yield chunk
+
+    async def _receive(self, connection: _Channel, call: Any) -> Any:
+        """Read the next message of a stream, within the download limit."""
+        if (chunk := await transport.read(call)) is not transport.EOF:
+            connection.monitor.heard()
+            await self._down.take(decoded(chunk).ByteSize())
+        return chunk
 
     async def _read(self, address: str, request: Any) -> AsyncGenerator[Any, None]:
         """Download an object chunk by chunk. Chunks from a PNode are acknowledged, unless its version lacks ``ReadObject``."""
         if address in self._pnodes:
-            path, reply = _data_method("ReadObject")
             acks, begun = DownloadAcks(request), False
-            async with self._connected(address) as connection:
-                call = connection.channel.stream_stream(path, serialize, reply.FromString)(acks.messages())
+            async with self._call(address, "ReadObject", acks.messages()) as (connection, call):
                 try:
-                    with _translated_errors(address):
-                        try:
-                            async with self._monitored(address, connection, call):
-                                while (chunk := await transport.read(call)) is not transport.EOF:
-                                    connection.monitor.heard()
-                                    await self._down.take(decoded(chunk).ByteSize())
-                                    acks.read(len(chunk.data))
-                                    begun = True
-                                    yield chunk
-                            return
-                        except grpc.aio.AioRpcError as error:
-                            # INTERNAL is the status of grpc.aio if a call ends during a write, whatever the reason.
-                            if error.code() not in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL):
-                                raise
-                            if begun:
-                                raise Unreachable(f"{address}: the connection broke during {request.key}") from error
+                    async with self._monitored(address, connection, call):
+                        while (chunk := await self._receive(connection, call)) is not transport.EOF:
+                            acks.read(len(chunk.data))
+                            begun = True
+                            yield chunk
+                    return
+                except grpc.aio.AioRpcError as error:
+                    # INTERNAL is the status of grpc.aio if a call ends during a write, whatever the reason.
+                    if error.code() not in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL):
+                        raise
+                    if begun:
+                        raise Unreachable(f"{address}: the connection broke during {request.key}") from error
                 finally:
-                    call.cancel()
                     acks.close()
         async with aclosing(self._streamed(address, "GetObject", request)) as chunks:
             async for chunk in chunks:
@@ -353,12 +360,11 @@ class DataClient:
 
     async def _send(self, address: str, upload: OutgoingObject, left_s: float) -> None:
         if address not in self._legacy_upload:
-            path, reply = _data_method("SendObject")
             slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
             rows = upload.data if upload.key.startswith("datasets/") and isinstance(upload.data, bytes) else b""
             compression = grpc.Compression.Deflate if transport.is_padded(rows) else None
             async with self._connected(address) as connection:
-                method = connection.channel.stream_stream(path, serialize, reply.FromString)
+                method = transport.stub(connection.channel, _METHODS["SendObject"])
                 call = method(timeout=left_s + slow_s, compression=compression)
                 try:
                     await send(call, upload, self._limits, self._pacer, connection.monitor, connection.window)
@@ -379,27 +385,19 @@ class DataClient:
         await self._put(address, upload.key, upload.token, upload.data, left_s)
 
     async def _put(self, address: str, key: str, token: str, data: Content, left_s: float) -> None:
-        path, reply = _data_method("PutObject")
         step = self._limits.object_chunk_bytes
-        async with self._connected(address) as connection:
-            call = connection.channel.stream_unary(path, serialize, reply.FromString)(timeout=left_s)
+        async with self._call(address, "PutObject", timeout=left_s) as (_, call):
             try:
-                with _translated_errors(address):
-                    try:
-                        piece = await read(data, 0, step)
-                        await self._pacer.take(len(piece))
-                        await call.write(services_pb2.PutChunk(key=key, token=token, size=len(data), data=piece))
-                        for offset in range(step, len(data), step):
-                            piece = await read(data, offset, step)
-                            await self._pacer.take(len(piece))
-                            await call.write(services_pb2.PutChunk(data=piece))
-                        await call.done_writing()
-                        decoded(await call)
-                    except (asyncio.InvalidStateError, grpc.aio.BaseError):
-                        # The call ended while we were writing. Awaiting it raises its error.
-                        await call
-            finally:
-                call.cancel()
+                first: dict[str, Any] = {"key": key, "token": token, "size": len(data)}
+                for offset in range(0, len(data) or 1, step):
+                    piece = await read(data, offset, step)
+                    await self._pacer.take(len(piece))
+                    await call.write(services_pb2.PutChunk(data=piece, **({} if offset else first)))
+                await call.done_writing()
+                decoded(await call)
+            except (asyncio.InvalidStateError, grpc.aio.BaseError):
+                # The call ended while we were writing. Awaiting it raises its error.
+                await call
 
     async def _rows(
         self, address: str, ref: RowsRef, left_s: float, progress: TransferProgress
@@ -590,19 +588,6 @@ async def _deadline(address: str, left_s: float) -> AsyncIterator[asyncio.Timeou
         raise Unreachable(f"{address}: the download took too long") from error
 
 
-@contextmanager
-def _translated_errors(address: str) -> Iterator[None]:
-    """Translate gRPC errors to :class:`DCNRError`; :class:`Unreachable` if the call was canceled but not its task."""
-    try:
-        yield
-    except grpc.aio.AioRpcError as error:
-        raise status.from_rpc_error(error, address) from error
-    except asyncio.CancelledError as error:
-        if transport.cancelled_from_outside():
-            raise
-        raise Unreachable(f"{address}: the call was cancelled") from error
-
-
 def _read_presigned(url: str, size: int, download: _PartialDownload) -> bytes:
     try:
         data = fetch(url, size, None if download.piece is None else download.piece.offset)
@@ -611,12 +596,6 @@ def _read_presigned(url: str, size: int, download: _PartialDownload) -> bytes:
     if _sha256(data) != download.sha256:
         raise _DirectReadFailed("the hash of its bytes is wrong")
     return data
-
-
-def _data_method(name: str) -> tuple[str, Any]:
-    services = services_pb2.DESCRIPTOR.services_by_name
-    service = next(services[kind] for kind in ("Data", "Serving") if name in services[kind].methods_by_name)
-    return f"/{service.full_name}/{name}", GetMessageClass(service.methods_by_name[name].output_type)
 
 
 def _fill(name: str, view: memoryview, offset: int, data: bytes) -> int:

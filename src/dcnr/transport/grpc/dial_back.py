@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-import grpc
-
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, Refused, UsageError
 from dcnr.ids import PeerId
@@ -25,7 +23,7 @@ from dcnr.membership.reachability import (
     parse_near,
     parse_relayed,
 )
-from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.generated import reachability_pb2
 
 SERVICE = reachability_pb2.DESCRIPTOR.services_by_name["Reachability"]
@@ -157,22 +155,12 @@ async def ask(
     )
 
 
-_REPLIES: dict[str, Any] = {"DialBack": reachability_pb2.DialledBack, "Identify": reachability_pb2.Identity}
-
-
 async def _call(channels: transport.Channels, address: str, name: str, request: Any, limits: Limits) -> Any:
     channel = await channels.open_channel(address, transport.message_bytes(limits))
     # The other side needs a whole attempt to connect, and then some.
-    call = channel.unary_unary(f"/{SERVICE.full_name}/{name}", transport.serialize, _REPLIES[name].FromString)(
-        request, timeout=2 * limits.dial_timeout_s
+    return await transport.call_once(
+        channel, SERVICE.methods_by_name[name], request, address, 2 * limits.dial_timeout_s
     )
-    try:
-        return await call
-    except grpc.aio.AioRpcError as error:
-        raise status.from_rpc_error(error, address) from error
-    finally:
-        call.cancel()
-        await channel.close()
 
 
 def own_address(address: str) -> str:

@@ -419,17 +419,12 @@ class Link:
 
     async def _take(self, data: bytes) -> None:
         if (split := split_chunk(data)) is not None:
-            chunk, content = split
-            self._count(len(content), chunk.answer)
-            await self._take_chunk(chunk, content)
+            await self._take_chunk(*split)
             return
         frame = parse(link_pb2.Frame, data)
-        kind = frame.WhichOneof("kind")
-        match kind:
+        match frame.WhichOneof("kind"):
             case "chunk":
-                content = memoryview(frame.chunk.data)
-                self._count(len(content), frame.chunk.answer)
-                await self._take_chunk(frame.chunk, content)
+                await self._take_chunk(frame.chunk, memoryview(frame.chunk.data))
             case "piece":
                 self._count(len(frame.piece.data), frame.piece.answer)
                 self._take_piece(frame.piece)
@@ -481,6 +476,7 @@ class Link:
             self._take_control(parse(link_pb2.Frame, data))
 
     async def _take_chunk(self, chunk: link_pb2.Chunk, data: memoryview) -> None:
+        self._count(len(data), chunk.answer)
         if chunk.HasField("header"):
             if self._partial is not None:
                 raise WireError("a tensor started before the end of the previous one")

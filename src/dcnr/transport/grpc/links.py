@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Coroutine
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -130,7 +129,7 @@ class LinkHub:
             link.send(message)
         if self.security is not None and self.security.community.changes != self._changes:
             self._changes = self.security.community.changes
-            self._spawn(self._check_members(), "check members")
+            self._tasks.spawn(self._check_members(), "check members")
 
     def _connection_speeds(self) -> tuple[LineSpeed, ...]:
         states = {peer: link.state for peer, link in self._links.items()} | {PeerId(""): self.uplink.measured}
@@ -156,7 +155,7 @@ class LinkHub:
             addresses = tuple(a for a in addresses if relayed and parse_relayed(a) is None)
         if not self._stopped and peer not in self._dials and (addresses or peer not in self._links):
             dial = self._dials[peer] = _DialAttempt()
-            self._spawn(self._dial(dial, peer, addresses), f"dial {peer}")
+            self._tasks.spawn(self._dial(dial, peer, addresses), f"dial {peer}")
 
     def close(self, peer: PeerId, reason: str) -> None:
         """Close the link to a peer, and cancel a current attempt to connect."""
@@ -328,7 +327,7 @@ class LinkHub:
 
     async def _read_hello(self, context: Any) -> tuple[link_pb2.Hello, Descriptor]:
         """Read the peer's Hello. Raises :class:`ProtocolError` for other frames, and :class:`Refused` if it is for another peer."""
-        reading = self._spawn(context.read(), "handshake")
+        reading = self._tasks.spawn(context.read(), "handshake")
         await asyncio.wait({reading}, timeout=self.limits.dial_timeout_s)
         if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:
             raise WireError("no Hello")
@@ -346,9 +345,7 @@ class LinkHub:
         would otherwise run into their timeouts."""
         dial = self._dials.get(peer)
         if dial is not None and self.descriptor.peer < peer:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self.limits.dial_timeout_s / 4):
-                    await dial.done.wait()
+            await transport.wait_for_event(dial.done, self.limits.dial_timeout_s / 4)
 
     def _check_crossing(self, hello: link_pb2.Hello, remote: Descriptor) -> None:
         link = self._links.get(remote.peer)
@@ -454,9 +451,6 @@ class LinkHub:
         """Drop a partly received tensor whose sender has not reconnected in time."""
         if self._begun.get(peer) is begun:
             del self._begun[peer]
-
-    def _spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        return self._tasks.own(asyncio.create_task(work, name=name))
 
 
 def _parse_hello(data: bytes) -> link_pb2.Hello:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -22,6 +21,7 @@ from dcnr.membership.reachability import (
 )
 from dcnr.transport.grpc.dial_back import ask
 from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.transport import wait_for_event
 
 MapPort = Callable[[str, int], Awaitable[PortMapping]]
 """Callback that asks the router to forward a port to this machine's address and port."""
@@ -125,9 +125,7 @@ class Reach:
                     else:
                         await self._use_relays()
                     await self._publish()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._pause_s()):
-                        await self._changed.wait()
+                await wait_for_event(self._changed, self._pause_s())
         finally:
             tasks = [relay.task for relay in self._relays.values() if relay.task is not None]
             for task in tasks:

@@ -7,7 +7,6 @@ calls, to avoid head-of-line blocking.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import secrets
 from collections import Counter
@@ -35,9 +34,6 @@ JOINED = relay_pb2.RelayedBytes().SerializeToString()
 """The relay's first message to both ends, which says that they are connected."""
 
 logger = logging.getLogger(__name__)
-
-
-def _admit_later(_context: Any, _call: str) -> None: ...
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -97,7 +93,7 @@ class Relay:
                 admit(context, call)
                 await work(to, context)
 
-            return grpc.stream_stream_rpc_method_handler(status.guarded(handler, _admit_later, call))
+            return grpc.stream_stream_rpc_method_handler(status.guarded(handler, status.admit_all, call))
 
         # Without serializers the handlers receive bytes, which are sent on without a copy.
         return grpc.method_handlers_generic_handler(
@@ -183,7 +179,7 @@ class Relay:
 
     async def _read_target(self, context: Any) -> str:
         """Read whom a call to the relay is for from its first message: a peer id (``Connect``) or a connection id (``Accept``)."""
-        reading = self._tasks.own(asyncio.create_task(context.read()))
+        reading = self._tasks.spawn(context.read())
         await asyncio.wait({reading}, timeout=self._limits.dial_timeout_s)
         if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:
             raise WireError("the first message is missing")
@@ -197,15 +193,13 @@ class Relay:
             await other.write(JOINED)
         except BROKEN as error:
             raise Refused("the other end has given up the connection") from error
-        self._tasks.own(asyncio.create_task(self._copy(connection, one, other), name="relay"))
-        self._tasks.own(asyncio.create_task(self._copy(connection, other, one), name="relay"))
+        self._tasks.spawn(self._copy(connection, one, other), name="relay")
+        self._tasks.spawn(self._copy(connection, other, one), name="relay")
         self._open.add(connection)
         try:
             while not connection.over.is_set() and connection.moved:
                 connection.moved = False
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._limits.relay_idle_s):
-                        await connection.over.wait()
+                await transport.wait_for_event(connection.over, self._limits.relay_idle_s)
         finally:
             self._open.discard(connection)
 

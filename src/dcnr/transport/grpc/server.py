@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 import psutil
-from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
@@ -34,7 +34,6 @@ from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
 from dcnr.transport.grpc.downloads import open_object, serve_read
 from dcnr.transport.grpc.generated import link_pb2, messages_pb2, services_pb2
 from dcnr.transport.grpc.links import LinkHub, check_versions
-from dcnr.transport.grpc.relay import SERVICE as RELAY
 from dcnr.transport.grpc.relay import Relay
 from dcnr.transport.grpc.uplink import Uplink
 from dcnr.transport.grpc.uploads import UploadReceiver
@@ -106,10 +105,6 @@ def parse_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _everybody(_context: Any, _call: str) -> None:
-    """The authorization check that allows every call."""
-
-
 async def serve(
     listen: str,
     hub: LinkHub,
@@ -127,39 +122,33 @@ async def serve(
     """
     host, port = parse_address(listen)
     security = hub.security
-    admit = _everybody if security is None else security.admit
+    admit = status.admit_all if security is None else security.admit
     options = transport.server_options(hub.limits)
     if data is not None or objects is not None:
         options += transport.upload_options(hub.limits)
-    services = [_LINK]
-    handlers = [_link_handler(hub)]
+    # Without serializers the handler receives bytes, so that a malformed message ends one link with a reason.
+    link = {"Link": grpc.stream_stream_rpc_method_handler(hub.serve)}
+    handlers: list[Any] = [grpc.method_handlers_generic_handler(_LINK.full_name, link)]
     membership = {} if security is None and calls is None else {"Introduce": _introduce(security)}
     if calls is not None:
         membership |= {"Register": _register(hub, calls), "Join": _join(hub, calls)}
-        services.append(_ORCHESTRATOR)
         methods = {method.name: _call(calls, method) for method in _ORCHESTRATOR.methods}
         handlers.append(_handler(_ORCHESTRATOR, methods, admit))
     if membership:
-        services.append(_MEMBERSHIP)
         # Who asks a server for its identity cannot prove anything to it yet. The others check the caller themselves.
-        handlers.append(_handler(_MEMBERSHIP, membership, _everybody))
+        handlers.append(_handler(_MEMBERSHIP, membership, status.admit_all))
     if data is not None:
-        services.append(_DATA)
         methods = {**_dataset_methods(data, hub.limits), **_object_methods(data, hub.limits, admit)}
         handlers.append(_handler(_DATA, methods, admit))
     elif objects is not None:
-        services.append(_DATA)
         handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink), admit))
     if answers is not None:
-        services.append(_SERVING)
         handlers.append(_handler(_SERVING, {"Answer": _answer(answers)}, admit))
-    services.append(REACHABILITY)
     handlers.append(_handler(REACHABILITY, hub.dial_back.methods, admit))
     if relay is not None:
-        services.append(RELAY)
         handlers.append(relay.handler(admit, security))
     checks = health.aio.HealthServicer()  # type: ignore[attr-defined]
-    names = [service.full_name for service in services] + [health.SERVICE_NAME]
+    names = [handler.service_name() for handler in handlers] + [health.SERVICE_NAME]
 
     def make() -> Any:
         server = grpc.aio.server(options=options)
@@ -284,39 +273,20 @@ def _in_use(listen: str, address: str, port: int) -> AddressInUse:
     return AddressInUse(f"cannot listen on {listen}: another program uses port {port}{where}")
 
 
-def _link_handler(hub: LinkHub) -> Any:
-    # Without serializers the handler receives bytes, so that a malformed message ends one link with a reason.
-    return grpc.method_handlers_generic_handler(
-        _LINK.full_name, {"Link": grpc.stream_stream_rpc_method_handler(hub.serve)}
-    )
-
-
 def _handler(service: ServiceDescriptor, methods: dict[str, Callable[..., Any]], admit: status.Admit) -> Any:
     """Returns the gRPC handler of a service from its ``methods``. ``admit`` authorizes each call, and errors become gRPC statuses."""
-    makers = {
-        (False, False): grpc.unary_unary_rpc_method_handler,
-        (False, True): grpc.unary_stream_rpc_method_handler,
-        (True, False): grpc.stream_unary_rpc_method_handler,
-        (True, True): grpc.stream_stream_rpc_method_handler,
-    }
-    guards: dict[tuple[bool, bool], Callable[[Any, status.Admit, str], Any]] = {
-        (False, False): status.guarded,
-        (False, True): _guarded_stream,
-        (True, False): status.guarded,
-        (True, True): status.guarded,  # Its other errors are messages.
-    }
-    return grpc.method_handlers_generic_handler(
-        service.full_name,
-        {
-            method.name: makers[method.client_streaming, method.server_streaming](
-                guards[method.client_streaming, method.server_streaming](methods[method.name], admit, method.name),
-                request_deserializer=GetMessageClass(method.input_type).FromString,
-                response_serializer=GetMessageClass(method.output_type).SerializeToString,
-            )
-            for method in service.methods
-            if method.name in methods
-        },
-    )
+
+    def bound(method: MethodDescriptor) -> Any:
+        kind = transport.call_kind(method)
+        guard = _guarded_stream if kind == "unary_stream" else status.guarded
+        return getattr(grpc, f"{kind}_rpc_method_handler")(
+            guard(methods[method.name], admit, method.name),
+            request_deserializer=GetMessageClass(method.input_type).FromString,
+            response_serializer=GetMessageClass(method.output_type).SerializeToString,
+        )
+
+    handlers = {method.name: bound(method) for method in service.methods if method.name in methods}
+    return grpc.method_handlers_generic_handler(service.full_name, handlers)
 
 
 def _guarded_stream(

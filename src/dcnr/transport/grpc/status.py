@@ -66,6 +66,10 @@ async def abort(context: Any, error: DCNRError) -> NoReturn:
     raise AssertionError("abort raises")
 
 
+def admit_all(_context: Any, _call: str) -> None:
+    """The authorization check that allows every call."""
+
+
 def guarded(
     work: Callable[[Any, Any], Awaitable[Any]], admit: Admit, call: str
 ) -> Callable[[Any, Any], Awaitable[Any]]:

@@ -7,18 +7,20 @@ import contextlib
 import ipaddress
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 from urllib.parse import unquote
 
 import grpc
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message_factory import GetMessageClass
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
 from dcnr.runtime.machine_name import alias
 from dcnr.session.dataset import IGNORED_TARGET
-from dcnr.transport.grpc import proxy
+from dcnr.transport.grpc import proxy, status
 
 logger = logging.getLogger(__name__)
 
@@ -183,6 +185,9 @@ def cancelled_from_outside() -> bool:
 class Tasks(set[asyncio.Task[Any]]):
     """Running background tasks whose results nobody awaits. A broken call ends one silently; any other exception is logged as a bug."""
 
+    def spawn(self, work: Coroutine[Any, Any, Any], name: str | None = None) -> asyncio.Task[Any]:
+        return self.own(asyncio.create_task(work, name=name))
+
     def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
         self.add(task)
         task.add_done_callback(self._ended)
@@ -195,6 +200,14 @@ class Tasks(set[asyncio.Task[Any]]):
             logger.debug("task %r has ended with its call: %s", task.get_name(), error)
         elif error is not None:
             logger.error("task %r has failed", task.get_name(), exc_info=error)
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+    """Wait for an event for at most ``timeout_s``. Returns whether it is set."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    return event.is_set()
 
 
 async def read(call: Any) -> Any:
@@ -235,6 +248,29 @@ def decoded(reply: Any) -> Any:
     if reply is None:
         raise WireError("the reply is not a message of this protocol: is an orchestrator listening there?")
     return reply
+
+
+def call_kind(method: MethodDescriptor) -> str:
+    """Returns gRPC's name for the kind of an RPC, such as ``unary_stream``."""
+    return "_".join("stream" if streams else "unary" for streams in (method.client_streaming, method.server_streaming))
+
+
+def stub(channel: Any, method: MethodDescriptor) -> Any:
+    """Returns the function that starts a call of ``method`` on a channel."""
+    path, reply = f"/{method.containing_service.full_name}/{method.name}", GetMessageClass(method.output_type)
+    return getattr(channel, call_kind(method))(path, serialize, reply.FromString)
+
+
+async def call_once(channel: Any, method: MethodDescriptor, request: Any, address: str, timeout_s: float) -> Any:
+    """Make one unary call on a channel to ``address``, and close the channel. Raises :class:`DCNRError`."""
+    call = stub(channel, method)(request, timeout=timeout_s)
+    try:
+        return await call
+    except grpc.aio.AioRpcError as error:
+        raise status.from_rpc_error(error, address) from error
+    finally:
+        call.cancel()
+        await channel.close()
 
 
 def serialize(proto: Any) -> bytes:

@@ -157,7 +157,7 @@ class Tunnels:
     async def _listen(self, address: str) -> _Socket:
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             # If this callback were a coroutine, asyncio would report its cancellation as an error.
-            self._tasks.own(asyncio.create_task(self._connected(address, reader, writer)))
+            self._tasks.spawn(self._connected(address, reader, writer))
 
         size = self._limits.relay_piece_bytes
         self._made += 1
@@ -236,7 +236,7 @@ class Tunnels:
                 timer = asyncio.get_running_loop().call_later(self._limits.relay_silence_s, call.cancel)
                 id = parse(relay_pb2.RelayedConnection, message).id
                 if id:
-                    self._tasks.own(asyncio.create_task(self._accept(relay, id, server), name="tunnel"))
+                    self._tasks.spawn(self._accept(relay, id, server), name="tunnel")
                 elif not attached:
                     attached = True
                     self.attached += 1

@@ -254,14 +254,14 @@ class UploadReceiver:
         try:
             await arriving.resume(context)
             # The object may exist already, or have to wait for others. The first answer without ``later`` asks for the bytes.
-            while not await self._waited_for(arriving.reading_began):
+            while not await transport.wait_for_event(arriving.reading_began, self._limits.heartbeat_interval_s):
                 if arriving.call is not context:
                     return
                 await context.write(services_pb2.ObjectProgress(later=True))
             while not arriving.work.done():
                 arriving.changed.clear()
                 await context.write(services_pb2.ObjectProgress(read_bytes=arriving.read_bytes))
-                await self._waited_for(arriving.changed)
+                await transport.wait_for_event(arriving.changed, self._limits.heartbeat_interval_s)
                 if arriving.call is not context and arriving.read_bytes < arriving.size and not arriving.work.done():
                     return  # The call is broken, or another one continues the upload.
             failed = arriving.work.exception()
@@ -274,13 +274,6 @@ class UploadReceiver:
             arriving.leave(context)
             if arriving.call is None:
                 self._forget_later(first.upload, arriving)
-
-    async def _waited_for(self, event: asyncio.Event) -> bool:
-        """Wait for ``event`` until the sender needs a keepalive. Returns whether it is set."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.heartbeat_interval_s):
-                await event.wait()
-        return event.is_set()
 
     def _find(self, first: Any) -> _IncomingObject:
         """The upload that a call starts or continues."""
