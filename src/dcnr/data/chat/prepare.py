@@ -18,6 +18,7 @@ from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.chat.examples import NO_ANSWER, ChatTokenizer, Tokenized
 from dcnr.data.chat.records import Conversation
 from dcnr.data.chat.targets import Remark
+from dcnr.data.text.prepare import Progress
 from dcnr.data.text.token_files import StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.dataservice.preparation import SHARED, SHARED_REMEDY, PreparedDataset, check_split
@@ -47,8 +48,6 @@ SHOWN_PLACES = 3
 
 Rows = NDArray[np.intp]
 """Indexes of spooled examples."""
-Progress = Callable[[str, int, int], None]
-"""Progress callback: (activity, bytes done, total bytes or 0 if unknown). It may raise to cancel the work."""
 
 
 @dataclass(slots=True)

@@ -23,10 +23,10 @@ from dcnr.data.remote.shard_cache import Claim
 from dcnr.data.remote.tables import RemoteTables
 from dcnr.dataservice.rows import RowReader
 from dcnr.errors import CorruptObject, DCNRError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.ports import ColumnData, Content, ObjectTransfer, TensorTable
+from dcnr.runtime.ports import ColumnData, ObjectTransfer, TensorTable
 from dcnr.session.dataset import Manifest, shard_key
 
 logger = logging.getLogger(__name__)
@@ -56,6 +56,8 @@ class DirectTransfer:
     ) -> None:
         """``read`` reads from the hosts that ``permission`` allows. ``folder`` caches shards, also across restarts."""
         self._service = service
+        self.get_object, self.put_object = service.get_object, service.put_object
+        self.get_dataset_object = service.get_dataset_object
         self._table = table
         self._permission = permission
         self._limits = limits
@@ -108,19 +110,6 @@ class DirectTransfer:
     async def _read(self, ref: RowsRef) -> list[ColumnData] | None:
         manifest = await self._manifest(ref.dataset)
         return await self._reader.rows(manifest, ref) if self._is_allowed(manifest) else None
-
-    async def get_object(
-        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
-    ) -> bytes:
-        return await self._service.get_object(peer, session, sha256, token, address)
-
-    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
-        return await self._service.get_dataset_object(key, token, peer)
-
-    async def put_object(
-        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
-    ) -> None:
-        await self._service.put_object(peer, session, sha256, token, data, address)
 
     def _is_allowed(self, manifest: Manifest) -> bool:
         origin = manifest.origin

@@ -79,7 +79,7 @@ def prepare_text(
     given = [paths] if isinstance(paths, str | Path) else list(paths)
     files = data_files(given) if files is None else files
     described = str(given[0]) if len(given) == 1 else f"{len(files)} files"
-    report = progress or _silent
+    report = progress or (lambda *_: None)
     vocab = 0 if tokenizer_data else _trained_size(tokenizer)
     encoder = load_tokenizer(tokenizer_data) if tokenizer_data else None if vocab else _given(tokenizer)
     corpus, left_out = Corpus(files, text_field, invalid_utf8), ""
@@ -166,10 +166,6 @@ def prepare_text(
         understood["looks like"] = corpus.looks_like
     understood["begins with"] = repr(scan.beginning)
     return PreparedDataset(id=manifest.id, manifest=manifest.to_bytes(), objects=objects, understood=understood)
-
-
-def _silent(_doing: str, _done: int, _all: int) -> None:
-    pass
 
 
 def _stoppable(sample: Iterable[str], report: Progress) -> Iterator[str]:

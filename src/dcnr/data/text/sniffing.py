@@ -6,6 +6,7 @@ import codecs
 import re
 import unicodedata
 
+from dcnr.data.tables.dialect import is_number
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 
 RECOGNIZED_BYTES = 4096
@@ -111,16 +112,8 @@ def _separator(text: str) -> str:
         rows = [[cell.strip(' "') for cell in line.split(separator)] for line in lines[:-1]]
         if len(rows[0]) < 2 or len({len(row) for row in rows}) > 1:
             continue
-        numbers = [all(map(_is_number, column)) for column in zip(*rows[1:], strict=True)]
+        numbers = [all(is_number(cell.replace(",", ".")) for cell in column) for column in zip(*rows[1:], strict=True)]
         # Words are also separated by spaces, so all columns must have numbers.
         if all(numbers) or (any(numbers) and separator is not None):
             return name
     return ""
-
-
-def _is_number(cell: str) -> bool:
-    try:
-        float(cell.replace(",", "."))
-    except ValueError:
-        return False
-    return True

@@ -70,7 +70,7 @@ class Tokenizer:
         inner.no_padding()
         document = json.loads(inner.to_str())
         self.exact = exact
-        self.normalizer = _names(document["normalizer"])
+        self.normalizer = ", ".join(step["type"] for step in steps(document["normalizer"]))
         """Comma-separated types of the normalizer's steps, for messages; '' = none."""
         self._inner = inner
         inside = _without_prefix(document)
@@ -268,10 +268,6 @@ def _from_document(document: dict[str, Any]) -> tokenizers.Tokenizer:
     inner.no_truncation()
     inner.no_padding()
     return inner
-
-
-def _names(step: dict[str, Any] | None) -> str:
-    return ", ".join(str(one["type"]) for one in steps(step))
 
 
 def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
