@@ -29,7 +29,7 @@ from dcnr.huggingface.exporting import (
 )
 from dcnr.huggingface.families import tensors
 from dcnr.huggingface.hub import OnHub
-from dcnr.huggingface.importing import weight_object
+from dcnr.huggingface.importing import ModelDescription, weight_object
 from dcnr.huggingface.model_card import Provenance
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
@@ -150,18 +150,9 @@ def is_adapter(source: Path | OnHub, context: int | None = None) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FittedAdapter:
+class FittedAdapter(ModelDescription):
     """A peft adapter, converted to the adapter VNodes of its base model. Implements the port ``Pretrained`` of the client library."""
 
-    definition: Definition = field(repr=False)
-    parameters: int
-    size_bytes: int
-    tokenizer: bytes = field(repr=False)
-    chat_template: str = field(repr=False)
-    generation: Mapping[str, Any]
-    licence: str
-    origin: Mapping[str, str | int]
-    ignored: tuple[str, ...] = ()
     _adapters: Mapping[VNodeId, Mapping[str, Array]] = field(repr=False)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:

@@ -35,23 +35,29 @@ _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Folder:
-    """A pretrained model in a local ``transformers`` folder. Implements the port ``Pretrained`` of the client library."""
+class ModelDescription:
+    """The attributes of the client library's port ``Pretrained``. Subclasses add the weights."""
 
     definition: Definition = field(repr=False)
     """The model's validated graph, in float32."""
-    parameters: int
-    size_bytes: int
+    parameters: int = 0
+    size_bytes: int = 0
     """Total size of the weight files."""
-    tokenizer: bytes = field(repr=False)
+    tokenizer: bytes = field(default=b"", repr=False)
     """Content of ``tokenizer.json``; empty = none."""
-    chat_template: str = field(repr=False)
-    generation: Mapping[str, Any]
+    chat_template: str = field(default="", repr=False)
+    generation: Mapping[str, Any] = field(default_factory=dict)
     """Generation defaults, as in :attr:`dcnr.session.release.Release.generation`; ``eos_token_id`` is a list."""
-    licence: str
-    origin: Mapping[str, str | int]
-    ignored: tuple[str, ...]
+    licence: str = ""
+    origin: Mapping[str, str | int] = field(default_factory=dict)
+    ignored: tuple[str, ...] = ()
     """Fields of ``config.json`` that DCNR does not know, and therefore ignores."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Folder(ModelDescription):
+    """A pretrained model in a local ``transformers`` folder. Implements the port ``Pretrained`` of the client library."""
+
     remarks: tuple[str, ...]
     """Further notes on the import for the user, as sentences."""
     _tensors: tuple[TensorMap, ...] = field(repr=False)

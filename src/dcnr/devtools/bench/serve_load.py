@@ -11,10 +11,9 @@ import json
 import re
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, closing, contextmanager
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 import numpy as np
@@ -28,15 +27,14 @@ from dcnr.config import LIMITS
 from dcnr.data.text.tokenizer import byte_tokenizer
 from dcnr.devtools.bench.harness import Figure, Testbed, figure
 from dcnr.errors import ComputeError
+from dcnr.huggingface.importing import ModelDescription, weight_object
 from dcnr.ids import VNodeId
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.model.graph import Definition
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.roles.client import connect, connect_async
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session import state_format
 
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
@@ -62,28 +60,16 @@ def tiny() -> Graph:
     return templates.gpt(layers=2, dim=32, heads=2, vocab=300, context=1024)
 
 
-@dataclass(frozen=True, kw_only=True)
-class RandomModel:
+class RandomModel(ModelDescription):
     """A model with random weights. Implements :class:`~dcnr.client.ports.Pretrained`."""
-
-    definition: Definition
-    parameters: int = 0
-    size_bytes: int = 0
-    tokenizer: bytes = b""
-    chat_template: str = ""
-    generation: Mapping[str, Any] = field(default_factory=dict)
-    licence: str = ""
-    origin: Mapping[str, str | int] = field(default_factory=dict)
-    ignored: tuple[str, ...] = ()
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         draw = np.random.default_rng(0)
         for vnode, info in rewritten(analyse(self.definition), TRAINING).vnodes.items():
             specs = sorted(info.parameters, key=lambda spec: spec.name)
             if specs:
-                opening = state_format.encode_header([(f"param.{spec.name}", "F16", spec.shape) for spec in specs])
-                numbers = (0.02 * draw.standard_normal(spec.shape, np.float32) for spec in specs)
-                yield vnode, opening + b"".join(array.astype("<f2").tobytes() for array in numbers)
+                numbers = ((spec.name, 0.02 * draw.standard_normal(spec.shape, np.float32)) for spec in specs)
+                yield vnode, weight_object({name: array.astype("<f2") for name, array in numbers})
 
 
 def model(graph: Graph) -> RandomModel:
