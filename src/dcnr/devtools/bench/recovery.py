@@ -10,12 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import queue
 import secrets
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import CancelledError
 from dataclasses import dataclass, field
 from itertools import pairwise
 from statistics import median
@@ -25,7 +22,8 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, progress, random_tokens, ratio
-from dcnr.errors import ComputeError, DCNRError
+from dcnr.devtools.faults.demo_run import EventQueue, SessionEnded
+from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
@@ -71,27 +69,18 @@ class SessionFollower:
         self.committed = 0
         self.done_at: list[float] = []
         """Times at which the client received each ``StepDone`` since the current measurement began, oldest first."""
-        self._events: queue.Queue[tuple[float, SessionEvent | DCNRError | None]] = queue.Queue()
-        threading.Thread(target=self._follow, daemon=True).start()
-
-    def _follow(self) -> None:
-        try:
-            for event in self.run:
-                self._events.put((time.monotonic(), event))
-            self._events.put((time.monotonic(), None))
-        except DCNRError as error:
-            self._events.put((time.monotonic(), error))
-        except CancelledError:
-            pass
+        self._events = EventQueue()
+        self._events.follow(run)
 
     def next(self, timeout_s: float = PATIENCE_S) -> tuple[float, SessionEvent] | None:
         """The next event; ``None`` if there is none. Raises :class:`ComputeError` if the session has ended."""
-        try:
-            at, event = self._events.get(timeout=timeout_s)
-        except queue.Empty:
+        event, at = self._events.next(timeout_s), self._events.arrived_at
+        if isinstance(event, SessionEnded):
+            raise ComputeError(
+                f"session {self.run.id} ended while it was measured: {event.error or 'without an error'}"
+            )
+        if not isinstance(event, SessionEvent):
             return None
-        if event is None or isinstance(event, DCNRError):
-            raise ComputeError(f"session {self.run.id} ended while it was measured: {event or 'without an error'}")
         if isinstance(event, StepDone):
             self.step = event.step
             self.done_at.append(at)
@@ -108,8 +97,8 @@ class SessionFollower:
 
     def settle(self) -> None:
         """Process all queued session events, and clear the recorded step times to begin a new measurement."""
-        while not self._events.empty():
-            self.next(0.0)
+        while self.next(0.0) is not None:
+            pass
         self.done_at.clear()
 
 

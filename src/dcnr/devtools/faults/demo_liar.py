@@ -12,11 +12,16 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dcnr.cli.show.output import print_table, say
+from dcnr.client.blocking import Client, Run
 from dcnr.client.description import describe
+from dcnr.data.text import python_corpus
+from dcnr.model import templates
 from dcnr.pnode.audit.misbehavior_names import TEXTS
+from dcnr.roles.client import connect
+from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import (
     CheckpointCommitted,
     CheckpointDamaged,
@@ -28,11 +33,10 @@ from dcnr.session.events import (
     SessionEvent,
     StepDone,
 )
+from dcnr.session.recipe import AdamW
+from dcnr.trust.recomputation import RecomputationVerdict
 from dcnr.trust.verdict import FAILED, PASSED
-
-if TYPE_CHECKING:
-    from dcnr.client.blocking import Client, Run
-    from dcnr.trust.recomputation import RecomputationVerdict
+from dcnr.verification.session import collect, recompute
 
 LIAR, TRUSTED = 0, 1
 KIND = "scaled"
@@ -51,7 +55,6 @@ class Findings:
     auditors: Sequence[str] = ()
     """PNodes whose audit proved the liar wrong."""
     first_wrong: int = 0
-    returned_to: int = 0
     accused: list[str] = field(default_factory=list)
     """Honest PNodes that failed an audit."""
     passed: int = 0
@@ -78,7 +81,7 @@ class Findings:
             case Other(name="audited", values=values):
                 return self._audited(values)
             case Corrected():
-                self.first_wrong, self.returned_to = event.step, event.first - 1
+                self.first_wrong = event.step
                 return [
                     f"everything since step {event.first} is withdrawn, because it depends on what {self.name(event.peer)} has sent"
                 ]
@@ -136,13 +139,6 @@ def catch(steps: int, seed: int) -> bool:
 
 
 def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVerdict]:
-    from dcnr.data.text import python_corpus
-    from dcnr.model import templates
-    from dcnr.roles.client import connect
-    from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.session.recipe import AdamW
-    from dcnr.verification.session import collect, recompute
-
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
     with LocalNetwork(home / "network", 4, 1, untrusted=UNTRUSTED) as local, connect(local.address) as net:
         say(f"PNode {LIAR + 1} is untrusted. On purpose, it {TEXTS[KIND]}")

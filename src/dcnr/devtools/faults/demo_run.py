@@ -13,7 +13,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
+
+import psutil
 
 from dcnr.cli.show.output import Verbose
 from dcnr.client.description import EventFormatter, Meter
@@ -30,6 +33,7 @@ from dcnr.session.events import (
     SessionEvent,
     StepDone,
 )
+from dcnr.verification.session import collect
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -75,43 +79,43 @@ class EventQueue:
     """One queue through which background threads pass session events, key presses and results to the main thread."""
 
     def __init__(self) -> None:
-        self._queue: queue.Queue[QueueItem] = queue.Queue()
+        self._queue: queue.Queue[tuple[float, QueueItem]] = queue.Queue()
+        self.arrived_at = 0.0
+        """Monotonic time at which the last item that :meth:`next` has returned was put into the queue."""
 
     def next(self, timeout_s: float = POLL_INTERVAL_S) -> QueueItem:
         try:
-            return self._queue.get(timeout=timeout_s)
+            self.arrived_at, item = self._queue.get(timeout=timeout_s)
         except queue.Empty:
             return None
+        return item
+
+    def _put(self, item: QueueItem) -> None:
+        self._queue.put((time.monotonic(), item))
 
     def follow(self, run: Run, after_step: int = 0) -> None:
         """Put a session's events into the queue from a background thread, without ``StepDone`` of steps up to ``after_step``."""
 
-        def reading() -> None:
-            error: DCNRError | None = None
-            try:
-                for event in run.events(after_step):
-                    self._queue.put(event)
-            except DCNRError as failure:
-                error = failure
-            except CancelledError:
-                # The client was closed, so the result is not needed any more.
-                return
-            self._queue.put(SessionEnded(error=error))
+        def read() -> None:
+            for event in run.events(after_step):
+                self._put(event)
 
-        threading.Thread(target=reading, daemon=True).start()
+        self._start(read, lambda _, error: SessionEnded(error=error))
 
     def work(self, what: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run ``what`` in the background. Its result is put into the queue."""
+        self._start(what, lambda result, error: BackgroundResult(then=then, result=result, error=error))
 
-        def working() -> None:
+    def _start(self, what: Callable[[], Any], outcome: Callable[[Any, DCNRError | None], QueueItem]) -> None:
+        def run() -> None:
             try:
-                self._queue.put(BackgroundResult(then=then, result=what(), error=None))
-            except DCNRError as failure:
-                self._queue.put(BackgroundResult(then=then, result=None, error=failure))
+                self._put(outcome(what(), None))
+            except DCNRError as error:
+                self._put(outcome(None, error))
             except CancelledError:
-                return
+                pass  # The client was closed, so the result is not needed any more.
 
-        threading.Thread(target=working, daemon=True).start()
+        threading.Thread(target=run, daemon=True).start()
 
     @contextmanager
     def keys(self) -> Iterator[bool]:
@@ -124,7 +128,7 @@ class EventQueue:
 
         def reading() -> None:
             while character := os.read(sys.stdin.fileno(), 1):
-                self._queue.put(KeyPress(character=character.decode(errors="replace")))
+                self._put(KeyPress(character=character.decode(errors="replace")))
 
         before = termios.tcgetattr(sys.stdin)
         tty.setcbreak(sys.stdin)
@@ -279,25 +283,15 @@ class DemoRun:
     def _committed(self, event: CheckpointCommitted) -> None:
         if not self._sampled:
             self._sampled = True
-            self._background(self._sample, self._early)
+            self._background(self._sample, partial(setattr, self.results, "text_early"))
         if self.results.placed_again and not self._collecting and event.step > self.results.base_step:
             # Collect now, while the commit before the kill is stored: older ones are deleted as training continues.
             self._collecting = True
-            self._background(lambda: self._collect(event.step), self._collected)
-
-    def _collect(self, step: int) -> RecordedSteps:
-        from dcnr.verification.session import collect
-
-        return collect(self._net, self._run, self.results.base_step, step)
-
-    def _collected(self, recorded: RecordedSteps) -> None:
-        self.results.recorded = recorded
+            work = partial(collect, self._net, self._run, self.results.base_step, event.step)
+            self._background(work, partial(setattr, self.results, "recorded"))
 
     def _sample(self) -> str:
         return "".join(self._net.generate(self._run.id, PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P, 1))
-
-    def _early(self, text: str) -> None:
-        self.results.text_early = text
 
     # --- the kill ------------------------------------------------------------------------------------------
 
@@ -349,8 +343,6 @@ class DemoRun:
             return None
 
     def _polled(self, nodes: Any) -> None:
-        import psutil
-
         self._polling = False
         if nodes is None:
             return
