@@ -12,31 +12,38 @@ from dcnr.cli.show.output import print_json
 from dcnr.errors import UsageError
 
 BENCHMARKS = {
-    "train": "pipeline-parallel throughput and memory, against PyTorch",
-    "finetune": "fine-tuning throughput, against transformers or peft",
-    "gradients": "validation loss with quantized gradients",
-    "scale": "data-parallel speedup: 2 real PNodes, up to 1,000 simulated",
-    "group": "throughput and memory of a group of two, against one PNode",
-    "head": "memory of the fused output layer and loss",
-    "portable": "speed of portable kernels",
-    "overhead": "CPU use of the orchestrator and a client",
-    "idle": "cost of a volunteer's PNode to other programs; its CPU limit",
-    "placement": "time to place 2,000 VNodes on 1,000 PNodes",
-    "link": "bandwidth use and heartbeat delay on a slow connection",
-    "tls": "cost of encryption",
-    "mirror": "cost of a store mirror",
-    "recovery": "time until training continues after a process is killed",
-    "membership": "failure detection time and traffic, up to 10,000 simulated peers",
-    "tolerance": "rounding across numeric classes; smallest detected error",
-    "mixed": "audits of mixed sessions: false accusations, detected errors",
-    "trust": "detection time and cost of audits",
-    "serve": "inference speed and quality against llama.cpp; latency",
-    "structured": "speed of structured output, against free text",
-    "data": "speed and memory of reading tables and text",
-    "people": "time of review and freezing with 100,000 submissions",
+    "train": ("dcnr.devtools.bench.train", "pipeline-parallel throughput and memory, against PyTorch"),
+    "finetune": ("dcnr.devtools.bench.finetune", "fine-tuning throughput, against transformers or peft"),
+    "gradients": ("dcnr.devtools.bench.gradients", "validation loss with quantized gradients"),
+    "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup: 2 real PNodes, up to 1,000 simulated"),
+    "group": ("dcnr.devtools.bench.group", "throughput and memory of a group of two, against one PNode"),
+    "head": ("dcnr.devtools.bench.head", "memory of the fused output layer and loss"),
+    "portable": ("dcnr.devtools.bench.portable", "speed of portable kernels"),
+    "overhead": ("dcnr.devtools.bench.overhead", "CPU use of the orchestrator and a client"),
+    "idle": ("dcnr.devtools.bench.idle", "cost of a volunteer's PNode to other programs; its CPU limit"),
+    "placement": ("dcnr.devtools.bench.placement", "time to place 2,000 VNodes on 1,000 PNodes"),
+    "link": ("dcnr.devtools.bench.link", "bandwidth use and heartbeat delay on a slow connection"),
+    "tls": ("dcnr.devtools.bench.tls", "cost of encryption"),
+    "mirror": ("dcnr.devtools.bench.mirror", "cost of a store mirror"),
+    "recovery": ("dcnr.devtools.bench.recovery", "time until training continues after a process is killed"),
+    "membership": (
+        "dcnr.devtools.bench.membership",
+        "failure detection time and traffic, up to 10,000 simulated peers",
+    ),
+    "tolerance": ("dcnr.devtools.bench.tolerance", "rounding across numeric classes; smallest detected error"),
+    "mixed": ("dcnr.devtools.bench.mixed", "audits of mixed sessions: false accusations, detected errors"),
+    "trust": ("dcnr.devtools.bench.trust", "detection time and cost of audits"),
+    "serve": ("dcnr.devtools.bench.serve", "inference speed and quality against llama.cpp; latency"),
+    "structured": ("dcnr.devtools.bench.structured", "speed of structured output, against free text"),
+    "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
+    "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
 }
-"""Each benchmark's description for the help text, by the name of its module, which has a function ``measure``."""
-WITH_LORA = {"finetune": "finetune_lora", "gradients": "dates", "scale": "scale_lora"}
+"""Each benchmark's module, which has a function ``measure``, and its description for the help text."""
+WITH_LORA = {
+    "finetune": "dcnr.devtools.bench.finetune_lora",
+    "gradients": "dcnr.devtools.bench.dates",
+    "scale": "dcnr.devtools.bench.scale_lora",
+}
 """The modules that ``--lora`` runs instead."""
 
 
@@ -102,10 +109,10 @@ def bench(
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
-    benchmark = importlib.import_module(f"{__package__}.{WITH_LORA[name] if lora else name}")
+    benchmark = importlib.import_module(WITH_LORA[name] if lora else BENCHMARKS[name][0])
     for figure in benchmark.measure(rounds, **chosen):
         print_json({"bench": name} | figure)
 
 
 # "\b" keeps the lines of a paragraph from being wrapped.
-bench.__doc__ = f"{bench.__doc__}\n\n\b\n" + "\n".join(f"{name:11} {about}" for name, about in BENCHMARKS.items())
+bench.__doc__ = f"{bench.__doc__}\n\n\b\n" + "\n".join(f"{name:11} {about}" for name, (_, about) in BENCHMARKS.items())
