@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -34,9 +35,10 @@ def modified_pnode(home: Path, network: LocalNetwork, *modification: object) -> 
 
 def size_of(folder: Path) -> int:
     size_bytes = 0
-    for file in folder.rglob("*"):
-        with suppress(FileNotFoundError):
-            size_bytes += file.stat().st_size
+    for parent, folders, files in os.walk(folder):  # unlike Path.rglob, skips a folder that has just been removed
+        for name in folders + files:
+            with suppress(FileNotFoundError):
+                size_bytes += Path(parent, name).stat().st_size
     return size_bytes
 
 
