@@ -12,7 +12,7 @@ import pytest
 
 from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
-    CLOCKS_APART_MOST_S,
+    MAX_CLOCK_SKEW_S,
     check_clock,
     check_kernels,
     check_network,
@@ -74,9 +74,9 @@ def test_a_proxy_that_catches_loopback_is_noticed(environment: dict[str, str], p
     [
         (30 * 86400.0, "30 d 0 h ahead of the orchestrator's"),
         (-30 * 86400.0, "30 d 0 h behind the orchestrator's"),
-        (CLOCKS_APART_MOST_S + 1, "ahead of"),
-        (CLOCKS_APART_MOST_S, ""),
-        (-CLOCKS_APART_MOST_S, ""),
+        (MAX_CLOCK_SKEW_S + 1, "ahead of"),
+        (MAX_CLOCK_SKEW_S, ""),
+        (-MAX_CLOCK_SKEW_S, ""),
         (0.0, ""),
     ],
 )

@@ -154,7 +154,7 @@ class Hosts:
                     grads=grads,
                     step=step,
                     microbatch=microbatch,
-                    apart_most=step % 3,
+                    max_pending=step % 3,
                 )
                 back = self.executor.execute(task)
                 # How much idle time there is must not matter.

@@ -85,8 +85,8 @@ def _row(option: Option, context: Any, flags: Mapping[str, Any], layer: FileLaye
         case "DEFAULT_MAP":
             assert layer is not None
             spellings = [spelled for key in option.keys for spelled in (key, key.replace("_", "-"))]
-            places = ((*table, key) for table in (option.path, also(option.path), ()) for key in spellings)
-            line = next((layer.lines[place] for place in places if place in layer.lines), None)
+            paths = ((*table, key) for table in (option.path, also(option.path), ()) for key in spellings)
+            line = next((layer.lines[path] for path in paths if path in layer.lines), None)
             where = f"file {layer.path}" + (f":{line}" if line else "")
         case _:
             where = "default"

@@ -125,7 +125,7 @@ class TorchExecutor:
             # The task owns this reference, also if it fails.
             self._table.release(task.saved)
         for gradients in weights.values():
-            gradients.multiply(through=task.microbatch - task.apart_most)
+            gradients.multiply(through=task.microbatch - task.max_pending)
             if gradients.oldest() is not None:
                 self._deferred[gradients] = None
         return t.BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)

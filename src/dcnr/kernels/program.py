@@ -93,7 +93,7 @@ def _yield_function() -> int:
 
 @functools.cache
 def _worker(target: Target) -> Callable[[int, int, int, int], None]:
-    def work(pointer: Value, tasks: Value, counters: Value, give_way: Value) -> None:
+    def work(pointer: Value, tasks: Value, counters: Value, yield_cpu: Value) -> None:
         table = Array(pointer, I64, (tasks, _COLUMNS))
         taken, done = (Array(counters, I64, ()).address(at) for at in (0, 1))
 
@@ -120,7 +120,7 @@ def _worker(target: Target) -> Callable[[int, int, int, int], None]:
                 with when(spins.get() > 0):
                     intrinsic("x86.sse2.pause", "", 1)
             with when(spins.get() > _SPINS):
-                emit(f"call void {give_way.name}()")
+                emit(f"call void {yield_cpu.name}()")
                 spins.set(constant(0))
 
     address = compile_function(trace(work, ("ptr", I64, "ptr", "ptr"), target), target)

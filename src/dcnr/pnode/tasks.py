@@ -95,7 +95,7 @@ class Backward:
     """Run a segment's backward pass on one microbatch, with gradient accumulation in ``states``. Result: :class:`BackwardDone`.
 
     Microbatch 0 starts the sums, one per use of a tied weight. ``grads`` follow ``segment.grads_in``. Takes over the reference of
-    ``saved``. If the recipe defers weight gradients, at most those of the last ``apart_most`` microbatches are pending on return.
+    ``saved``. If the recipe defers weight gradients, at most those of the last ``max_pending`` microbatches are pending on return.
     """
 
     network: Network
@@ -105,7 +105,7 @@ class Backward:
     grads: tuple[TensorRef, ...]
     step: int
     microbatch: int
-    apart_most: int = 0
+    max_pending: int = 0
     measured: tuple[TensorRef, ...] = ()
     """Received gradients whose norm the anomaly detector needs."""
 

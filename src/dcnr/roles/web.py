@@ -49,8 +49,8 @@ def reachable_url(scheme: str, address: str) -> str:
 
     host, port = host_of(address), int(address.rpartition(":")[2])
     if host in ("0.0.0.0", "::"):
-        places = (place for interface in psutil.net_if_addrs().values() for place in interface)
-        own = (place.address for place in places if place.family == socket.AF_INET)
+        entries = (entry for interface in psutil.net_if_addrs().values() for entry in interface)
+        own = (entry.address for entry in entries if entry.family == socket.AF_INET)
         host = next((one for one in own if not is_loopback(one)), "127.0.0.1")
     return f"{scheme}://{join_address(host, port)}"
 

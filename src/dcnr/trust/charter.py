@@ -274,9 +274,9 @@ class Charters:
         if (current, competing) == (self._current, self._competing):
             return False
         self._current, self._competing = current, competing
-        way = _ancestors([current], known)
-        beside = _ancestors(competing, known) - way
-        self._known = {one: known[one] for part in (way, beside) for one in sorted(part, key=_order(known))}
+        lineage = _ancestors([current], known)
+        beside = _ancestors(competing, known) - lineage
+        self._known = {one: known[one] for part in (lineage, beside) for one in sorted(part, key=_order(known))}
         return True
 
     def following(self, envelopes: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -381,19 +381,19 @@ def _placed(
     if own is None or new.id in own.ends or any(new.id in known[one].ends for one in competing):
         return current, competing  # It is on another branch, or was replaced.
     if own.id in new.ends:
-        way = _lineage(new.follows, known)
-        return new.id, tuple(one for one in competing if known[one].follows in way and one not in new.ends)
+        lineage = _lineage(new.follows, known)
+        return new.id, tuple(one for one in competing if known[one].follows in lineage and one not in new.ends)
     others = (*(one for one in competing if one not in new.ends), new.id)
     return current, others[:COMPETING_MOST]
 
 
 def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
     """Returns the ids of a charter version and of all that authorized it (:attr:`Version.follows`), back to the first one."""
-    way: set[str] = set()
+    lineage: set[str] = set()
     while version:
-        way.add(version)
+        lineage.add(version)
         version = known[version].follows
-    return way
+    return lineage
 
 
 def _successor(version: str, current: str, known: Mapping[str, Version]) -> Version | None:

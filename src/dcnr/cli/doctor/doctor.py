@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 ORCHESTRATOR_PORT = 50050
 PNODE_PORT = 50051
 LOOPBACK = ("localhost", "127.0.0.1")
-CLOCKS_APART_MOST_S = 120.0
+MAX_CLOCK_SKEW_S = 120.0
 """Largest clock skew that is not reported. Amazon's S3 refuses 15 minutes; synchronized clocks differ by less than a second."""
 
 
@@ -168,7 +168,7 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
     Training does not depend on wall clocks, but invites, certificates, quarantines and stores do."""
     ahead = max(0.0, before - theirs) or min(0.0, after - theirs)
     ours, other = moment(after), moment(theirs)
-    if abs(ahead) <= CLOCKS_APART_MOST_S:
+    if abs(ahead) <= MAX_CLOCK_SKEW_S:
         return Check(name="clock", found=f"{ours}, same as the orchestrator's")
     return Check(
         name="clock",

@@ -43,7 +43,7 @@ from dcnr.session.dataset import (
 from dcnr.session.release import Release
 
 SHARD_BYTES = 4 << 20
-SHOWN_PLACES = 3
+SHOWN_LOCATIONS = 3
 """Number of conversations whose place is named, for each remark."""
 
 Rows = NDArray[np.intp]
@@ -51,24 +51,24 @@ Rows = NDArray[np.intp]
 
 
 @dataclass(slots=True)
-class _Places:
+class _Locations:
     """The conversations or answers to which one remark applies."""
 
     count: int = 0
-    places: dict[str, None] = field(default_factory=dict)
+    locations: dict[str, None] = field(default_factory=dict)
     """The first few conversations."""
     more: int = 0
     """Number of those that are counted in other conversations."""
 
     def add(self, where: str) -> None:
         self.count += 1
-        if where in self.places or len(self.places) < SHOWN_PLACES:
-            self.places[where] = None
+        if where in self.locations or len(self.locations) < SHOWN_LOCATIONS:
+            self.locations[where] = None
         else:
             self.more += 1
 
     def __str__(self) -> str:
-        return "; ".join(self.places) + (f"; and {self.more:,} more" if self.more else "")
+        return "; ".join(self.locations) + (f"; and {self.more:,} more" if self.more else "")
 
 
 class _Spool:
@@ -84,8 +84,8 @@ class _Spool:
         self.hashes = array("Q")
         """Hash of each example's conversation."""
         self.conversations = self.needed = self.unanswered = 0
-        self.too_long, self.refused = _Places(), _Places()
-        self.remarks = defaultdict[Remark, _Places](_Places)
+        self.too_long, self.refused = _Locations(), _Locations()
+        self.remarks = defaultdict[Remark, _Locations](_Locations)
         self._training: NDArray[np.uint64] | None = None
         """The sorted hashes of the training examples, once validation examples follow."""
 
@@ -171,7 +171,7 @@ def prepare_chats(
     count = asyncio.run(read())
     left_out = _left_out(spool, context, positions)
     if not count:
-        reasons = ". ".join(f"{reason.capitalize()}: {places}" for reason, places in left_out.items())
+        reasons = ". ".join(f"{reason.capitalize()}: {locations}" for reason, locations in left_out.items())
         raise InvalidData(f"dataset {name!r}: no example is left for training. {reasons or 'There are no records'}")
     held = held_out(np.array(spool.hashes), split) if validation is None else np.arange(len(spool.hashes)) >= count
     sides = np.flatnonzero(~held), np.flatnonzero(held)
@@ -256,9 +256,9 @@ def _left_out(spool: _Spool, context: int, positions: int | None) -> dict[str, s
         notes["too long"] = (
             f"{spool.too_long}. The limit is {context:,} tokens, and the longest has at least {spool.needed:,}: shorten them{remedy}"
         )
-    for (heading, explanation), places in spool.remarks.items():
-        count = "" if (heading, explanation) == NO_ANSWER else f"{places.count:,}: "  # The first line counts those.
-        notes[heading] = f"{count}{places}. {explanation}"
+    for (heading, explanation), locations in spool.remarks.items():
+        count = "" if (heading, explanation) == NO_ANSWER else f"{locations.count:,}: "  # The first line counts those.
+        notes[heading] = f"{count}{locations}. {explanation}"
     if spool.refused.count:
         notes["refused by the chat template"] = str(spool.refused)
     return notes

@@ -284,9 +284,9 @@ class ContributorSession:
 
     def _next_weights(self, process: ModelProcess) -> m.Weights | None:
         """Returns the weight delta or full weights that the contributor must load next, if all their shards have arrived."""
-        way = () if self._work is None or process.updates else self._work.weights
-        known = [weights.version for weights in way]
-        weights = next(iter(way[known.index(process.version) + 1 if process.version in known else 0 :]), None)
+        chain = () if self._work is None or process.updates else self._work.weights
+        known = [weights.version for weights in chain]
+        weights = next(iter(chain[known.index(process.version) + 1 if process.version in known else 0 :]), None)
         if weights is None or not (weights.complete or weights.before == process.version):
             return None  # If something is missing, the owner hears what is here, and then says how to go on.
         return weights if self.shard_exchange.has(weights) else None

@@ -331,7 +331,7 @@ class StageScheduler:
                 step=step,
                 microbatch=microbatch,
                 # Together with the next backward pass, defer as many weight gradients as the window has memory for.
-                apart_most=host.tickets.window - 1,
+                max_pending=host.tickets.window - 1,
                 measured=tuple(part.grads[edge] for edge, _ in watched),
             ),
         )

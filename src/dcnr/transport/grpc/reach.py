@@ -266,4 +266,4 @@ class Reach:
 
 def _own_addresses() -> frozenset[str]:
     """Returns all IP addresses of this machine. A change means that it is in another network."""
-    return frozenset(place.address for places in psutil.net_if_addrs().values() for place in places)
+    return frozenset(entry.address for entries in psutil.net_if_addrs().values() for entry in entries)

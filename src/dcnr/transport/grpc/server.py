@@ -205,8 +205,8 @@ async def _resolve(listen: str, host: str, port: int) -> list[str]:
 
 def _own_addresses(host: str) -> list[str]:
     """Returns the addresses of this machine that the wildcard ``host`` covers, without link-local ones."""
-    places = [place for interface in psutil.net_if_addrs().values() for place in interface]
-    return [place.address for place in places if place.family in _EVERY[host] and "%" not in place.address]
+    entries = [entry for interface in psutil.net_if_addrs().values() for entry in interface]
+    return [entry.address for entry in entries if entry.family in _EVERY[host] and "%" not in entry.address]
 
 
 def _bind(address: str, port: int) -> None:
