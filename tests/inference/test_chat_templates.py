@@ -1,11 +1,12 @@
 """Prompts of conversations, and templates that somebody made to do harm."""
 
+import asyncio
 import os
 
 import pytest
 
 from dcnr.config import Limits
-from dcnr.errors import UsageError
+from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.chat.templates import ChatTemplates
 
 CHAT = [{"role": "system", "content": "Be <brief>."}, {"role": "user", "content": "Hi"}]
@@ -73,3 +74,13 @@ async def test_a_template_that_fails_harms_nobody_else(template, message):
         with pytest.raises(UsageError, match=message):
             await templates.render(template, CHAT)
         assert await templates.render("{{ messages | length }}", CHAT) == "2"
+
+
+async def test_closing_ends_a_rendering_in_progress():
+    async with ChatTemplates() as templates:
+        slow = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}"
+        await templates.render("starts the process", CHAT)
+        rendering = asyncio.create_task(templates.render(slow, CHAT))
+        await asyncio.sleep(0)
+    with pytest.raises(Unavailable, match="has ended"):
+        await rendering

@@ -51,3 +51,9 @@ async def test_a_sandbox_is_killed_with_its_fork(environment):
     await children.end_async(process)
     assert process.stdout.at_eof(), "the fork holds this pipe too"
     assert not psutil.pid_exists(process.pid)
+
+
+def test_a_worker_that_fails_at_its_start_exits_without_aborting():
+    code = "import time; from dcnr.roles import child; child.open_pipes(); time.sleep(0.1); raise SystemExit(3)"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:
+        assert process.wait(30) == 3

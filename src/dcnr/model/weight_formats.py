@@ -34,6 +34,11 @@ class WeightFormat:
     def activation_bytes(self) -> int:
         return {"int16": 2, "float32": 4}[self.activation_dtype]
 
+    @property
+    def always_paged(self) -> bool:
+        """Whether every PNode that serves the format has a paged KV cache. Those that announce no format have none."""
+        return bool(self.feature)
+
     def matrix_bytes(self, rows: int, width: int) -> int:
         """Returns the size of a packed matrix: whole panels and groups, and a float32 scale and offset for each column."""
         return (rows + -rows % PANEL) * -(-width // GROUP) * self.group_bytes + 8 * width

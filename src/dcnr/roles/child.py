@@ -27,9 +27,10 @@ def open_pipes() -> frames.Pipes:
     pipes = frames.Pipes(inbox=SimpleQueue(), out=_take_stdout())
 
     def read() -> None:
-        with suppress(EOFError):
+        # Not sys.stdin: the interpreter aborts at its exit if a daemon thread holds the lock of that buffer.
+        with suppress(EOFError), os.fdopen(os.dup(0), "rb") as stdin:
             while True:
-                pipes.inbox.put(frames.read(sys.stdin.buffer))
+                pipes.inbox.put(frames.read(stdin))
         os._exit(0)
 
     threading.Thread(target=read, name="frames", daemon=True).start()

@@ -74,11 +74,16 @@ async def start_async(
     return cast("AsyncChild", process)
 
 
-async def end_async(process: AsyncChild) -> None:
-    """Like :func:`end`, for an event loop. It also kills the forks of the child."""
+def kill_group(process: AsyncChild) -> None:
+    """Kills a child and its forks, if it still runs."""
     if process.returncode is None:
         with suppress(ProcessLookupError, PermissionError):  # macOS raises the second for a zombie.
             os.killpg(process.pid, signal.SIGKILL)
+
+
+async def end_async(process: AsyncChild) -> None:
+    """Like :func:`end`, for an event loop, and with the child's forks. No other task may be reading the child's stdout."""
+    kill_group(process)
     await process.communicate(b"")
     with suppress(ConnectionError):  # Otherwise asyncio may log that the child has not read all.
         await process.stdin.wait_closed()

@@ -23,7 +23,6 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
-from dcnr.protocol.messages import RowsRef
 from dcnr.roles.child import json_lines
 from dcnr.roles.client import connect
 from dcnr.session.record import Record
@@ -52,15 +51,7 @@ class NetworkRows:
         return self._fetched[column]
 
     def _fetch(self, rows: tuple[int, ...]) -> dict[str, np.ndarray[Any, Any]]:
-        reference = RowsRef(
-            dataset=self._record.dataset,
-            split="train",
-            context=self._record.context,
-            rows=rows,
-            columns=self._columns,
-            token=self._token,
-        )
-        return self._net.columns(reference)
+        return self._net.columns(self._record.reference("train", rows, self._columns, self._token))
 
 
 def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:

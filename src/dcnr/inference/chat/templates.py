@@ -39,7 +39,10 @@ class ChatTemplates:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._end()
+        if self._process is not None:
+            children.kill_group(self._process)  # A call in progress fails, and releases the lock.
+        async with self._lock:
+            await self._end()
 
     async def render(
         self, template: str, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any] | None = None

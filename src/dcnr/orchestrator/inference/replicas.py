@@ -77,7 +77,7 @@ class ModelVersion:
     def need(self) -> ReplicaNeeds:
         network, limits = self.network, self.effects.limits
         size, older_bytes = memory(network, self.precision, limits), 0
-        if not WEIGHT_FORMATS[self.precision].feature:
+        if not WEIGHT_FORMATS[self.precision].always_paged:
             whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
             older_bytes = limits.serving_overhead_bytes + whole
         return ReplicaNeeds(

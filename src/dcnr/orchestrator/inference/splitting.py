@@ -81,7 +81,7 @@ def layout_of(network: Network, precision: str) -> ModelLayout:
         weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
         declared=declared_length(network.definition),
-        paged=bool(WEIGHT_FORMATS[precision].feature),
+        paged=WEIGHT_FORMATS[precision].always_paged,
     )
 
 
