@@ -18,7 +18,7 @@ def test_each_precision_has_one_class_for_all_threads():
         for precision in WEIGHT_FORMATS
     ]
     assert found == [{known} for known in KNOWN_ANSWERS.values()]
-    assert len(set(KNOWN_ANSWERS.values())) == 3
+    assert len(set(KNOWN_ANSWERS.values())) == len(KNOWN_ANSWERS)
     assert find_backend("int8", 3).target is not None
 
 

@@ -79,7 +79,8 @@ def _tested(backend: Backend, family: str, precision: str) -> Backend:
     digest, expected = known_answer(precision, Backend(target=backend.target), family), _expected(family, precision)
     if digest == expected:
         return backend
-    reason = f"their known-answer test gave {digest} on this CPU ({backend.target.cpu}), expected {expected}"
+    tested = f"of the family {family} in {precision}"
+    reason = f"their known-answer test {tested} gave {digest} on this CPU ({backend.target.cpu}), expected {expected}"
     return Backend(target=None, threads=backend.threads, fallback=reason)
 
 

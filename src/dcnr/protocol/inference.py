@@ -161,7 +161,7 @@ class FollowReplicas(Message):
     target: str
     """Name of the weights to serve: a release, ``current``, a session, ``SESSION@STEP`` or a model."""
     precision: str = ""
-    """Precision of the weights: ``int8``, ``fp16`` or ``float32``; '' = int8, or fp16 if only older PNodes can serve the model."""
+    """The weight format; '' = int8, or fp16 if only older PNodes can serve the model."""
     avoid: tuple[PeerId, ...] = ()
     """PNodes that have not answered this client, although the orchestrator may reach them."""
     replicas: int = 0
@@ -246,7 +246,7 @@ class ServeModel(Message):
     """Session under which the objects of ``states`` are stored."""
     states: tuple[StateRef, ...]
     precision: str
-    """Precision of the weights: ``int8``, ``fp16`` or ``float32``."""
+    """The weight format."""
     time_to_live_s: float
     vocabulary: int = 0
     """Vocabulary size of the tokenizer. Higher token ids are never sampled; 0 = the model's whole vocabulary."""

@@ -13,6 +13,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import DTypeLike
 
+from dcnr.errors import UsageError
 from dcnr.kernels import linear
 from dcnr.kernels.arithmetic import LEAST_SCALE
 from dcnr.kernels.binding import NDArray, blocks
@@ -35,6 +36,10 @@ class GroupedMatrix(Matrix):
     MATMUL = linear.matmul
 
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:
+        if (self.format.weight_dtype == "int8") != (self.format.activation_dtype == "int16"):
+            raise UsageError(
+                f"weight format {self.format.name}: this packing pairs int8 weights with int16 activations"
+            )
         return {
             "weights": allocate((PLANES, self.panels, self.groups, BLOCK), self.format.weight_dtype),
             "scales": allocate((self.panels, self.groups, PANEL), np.float32),
