@@ -2,6 +2,9 @@
 
 import functools
 import importlib
+from dataclasses import replace
+
+import pytest
 
 from dcnr.inference import serving_class as classes
 from dcnr.inference.serving_class import find_backend, serving_class
@@ -19,6 +22,7 @@ def test_each_precision_has_one_class_for_all_threads():
     ]
     assert found == [{known} for known in KNOWN_ANSWERS.values()]
     assert len(set(KNOWN_ANSWERS.values())) == len(KNOWN_ANSWERS)
+    assert KNOWN_ANSWERS.keys() >= {"int8", "fp16", "float32"}
     assert find_backend("int8", 3).target is not None
 
 
@@ -26,8 +30,14 @@ def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypat
     monkeypatch.setattr("dcnr.inference.layers.base._QK_EPS", 2e-6)
     backend = find_backend("int8", 2)
     assert (backend.target, backend.threads) == (None, 2)
-    assert "known-answer test" in backend.fallback
+    assert "known-answer test of the family base in int8" in backend.fallback
     assert f"expected {KNOWN_ANSWERS['int8']}" in backend.fallback
+
+
+@pytest.mark.parametrize(("precision", "activations"), [("int8", "float32"), ("fp16", "int16")])
+def test_a_format_whose_dtypes_do_not_fit_its_packing_is_refused(monkeypatch, precision, activations):
+    monkeypatch.setitem(WEIGHT_FORMATS, precision, replace(WEIGHT_FORMATS[precision], activation_dtype=activations))
+    assert "takes int8 weights with int16 activations" in find_backend(precision, 1).fallback
 
 
 def test_an_llvmlite_with_another_api_leads_to_the_fallback(monkeypatch):

@@ -66,7 +66,9 @@ def test_no_audit_is_lost_because_the_only_auditor_is_busy(results: Counter[str]
 
     def two(plan: Scenario) -> Scenario:
         recipe = replace(plan.recipe, steps=10, checkpoint_every=2)
-        return replace(calm(plan, 2), recipe=recipe, second=replace(recipe, seed=recipe.seed + 1), apart=False)
+        return replace(
+            calm(plan, 2), recipe=recipe, second=replace(recipe, seed=recipe.seed + 1), separate_owners=False
+        )
 
     assert run_seed(1, change=two).violation == ""
     assert results["passed"] > 8

@@ -16,7 +16,8 @@ from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
 from dcnr.devtools.sim.driver import Conditions, Driver
 from dcnr.devtools.sim.process import Process, StartArguments
-from dcnr.devtools.sim.run import capabilities_of, peer_id
+from dcnr.devtools.sim.run import capabilities_of
+from dcnr.devtools.sim.timeline import peer_id
 from dcnr.membership.reachability import near_address, relayed_address
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes

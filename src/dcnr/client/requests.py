@@ -367,7 +367,8 @@ class Requests:
     def answers(self, target: str, precision: str = "") -> Answers:
         """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.
 
-        ``precision``: the weight format; by default ``int8``, or ``fp16`` if only older PNodes can serve.
+        ``precision``: the weight format, such as ``int8``, ``fp16`` or ``float32``; by default ``int8``, or ``fp16`` if only
+        older PNodes can serve.
         """
         return Answers(self, target, precision)
 

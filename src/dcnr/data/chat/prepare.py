@@ -44,7 +44,7 @@ from dcnr.session.release import Release
 
 SHARD_BYTES = 4 << 20
 SHOWN_LOCATIONS = 3
-"""Number of conversations whose place is named, for each remark."""
+"""Number of conversations whose location is named, for each remark."""
 
 Rows = NDArray[np.intp]
 """Indexes of spooled examples."""

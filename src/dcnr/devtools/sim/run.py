@@ -19,10 +19,10 @@ from dcnr.devtools.sim.inference_clients import InferenceClients
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
-from dcnr.devtools.sim.timeline import trace_line
+from dcnr.devtools.sim.timeline import peer_id, trace_line
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
-from dcnr.ids import PeerId, VNodeId
+from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
@@ -73,7 +73,8 @@ class SeedResult:
     def replay(self) -> str:
         """The ``dcnr simulate`` command that repeats this simulator run."""
         part = f" --only {self.only}" if self.only != WHOLE else ""
-        return f"dcnr simulate{' --lost-store' * self.lost_store} --seeds {self.seed}..{self.seed}{part}"
+        mode = " --lost-store" if self.lost_store else ""
+        return f"dcnr simulate{mode} --seeds {self.seed}..{self.seed}{part}"
 
     @property
     def invariant(self) -> str:
@@ -304,11 +305,10 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
         process.clock_ppm = clock_ppm
     released = plan.released or any(each.lora for each in plan.recipes)
-    nonces, firsts = ("the-only-session", "the-other-session"), (0, int(plan.apart))
+    nonces, firsts = ("the-only-session", "the-other-session"), (0, int(plan.separate_owners))
+    bases = ("release 1", "release 2") if released else ("", "")
     clients = [
-        world.client(
-            orchestrators, n, nonce=nonces[n], first_orchestrator=firsts[n], init_from=f"release {n + 1}" * released
-        )
+        world.client(orchestrators, n, nonce=nonces[n], first_orchestrator=firsts[n], init_from=bases[n])
         for n in range(len(oracles))
     ]
     for number, each in enumerate(oracles if released else (), 1):
@@ -413,10 +413,6 @@ def _check_ending(client: TrainingClient, faults: Faults, not_finite: bool) -> N
         raise Violation("LiveAndCalm", f"the session is {client.ended} ({client.reason}) after {sorted(kinds)}")
     if client.ended in ("failed", "suspended") and not client.reason:
         raise Violation("LiveAndCalm", f"the session is {client.ended} without a reason")
-
-
-def peer_id(seed: int) -> PeerId:
-    return PeerId(f"{seed:032x}")
 
 
 def capabilities_of(name: str, numeric_class: str, memory_bytes: int, speed: float) -> Capabilities:

@@ -21,7 +21,8 @@ from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDat
 from dcnr.devtools.sim.cost_model import BASE, CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Conditions, Driver
 from dcnr.devtools.sim.process import Process, StartArguments
-from dcnr.devtools.sim.run import capabilities_of, dataset, peer_id
+from dcnr.devtools.sim.run import capabilities_of, dataset
+from dcnr.devtools.sim.timeline import peer_id
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import Sha256

@@ -60,7 +60,7 @@ class Scenario(Conditions):
     """Times at which a link breaks and can be opened again at once, which must only cost repeated messages."""
     second: Recipe | None = None
     """Recipe of a second concurrent session with the same model on the same PNodes."""
-    apart: bool = False
+    separate_owners: bool = False
     """Whether the second session's client first contacts another orchestrator than the first one's, so that the owners differ."""
     clocks_ppm: tuple[int, ...] = ()
     """Drift of each process's monotonic clock in parts per million, orchestrators first; empty = none."""
@@ -230,14 +230,16 @@ class Only:
             yield replace(self, faults=())
         for index in reversed(kept):
             yield replace(self, faults=tuple(i for i in kept if i != index))
-        switches = {
-            "breaks": now.breaks_us,
-            "habits": now.store_quirks != StoreQuirks(),
-            "clocks": now.clocks_ppm,
-            "nonfinite": now.not_finite,
-            "second": now.second,
-        }
-        yield from (replace(self, **cast(Any, {name: 0})) for name, on in switches.items() if on)
+        if now.breaks_us:
+            yield replace(self, breaks=0)
+        if now.store_quirks != StoreQuirks():
+            yield replace(self, habits=0)
+        if now.clocks_ppm:
+            yield replace(self, clocks=0)
+        if now.not_finite:
+            yield replace(self, nonfinite=0)
+        if now.second is not None:
+            yield replace(self, second=0)
         if now.questions:
             yield replace(self, questions=0)
             yield replace(self, questions=now.questions // 2)
@@ -436,7 +438,7 @@ def _second(seed: int, plan: Scenario) -> Scenario:
         replace(fault, when=1 + fault.when % recipe.steps) if fault.trigger == "step" else fault
         for fault in plan.faults
     )
-    apart = draw.random() < 0.5
+    separate_owners = draw.random() < 0.5
     if memory_share == 1.2 and draw.random() < 0.5:
         lost = replace(_fault(draw, recipe.steps), kind="crash", trigger="step", when=1 + draw.randrange(recipe.steps))
         faults = (*faults, replace(lost, duration_us=draw.randint(1_500_000, 4_000_000)))
@@ -444,7 +446,7 @@ def _second(seed: int, plan: Scenario) -> Scenario:
         plan,
         recipe=recipe,
         second=second,
-        apart=apart,
+        separate_owners=separate_owners,
         faults=faults,
         memory_share=memory_share,
         scatter=plan.scatter and memory_share == 0,

@@ -344,14 +344,15 @@ class DataService:
         world, life = self._world, process.life
         target = world.by_peer.get(effect.peer)
         give_up_us = world.now_us + int(world.limits.transfer_timeout_s * 1e6)
-        call, running = (
-            (process.name, life, effect.id),
-            self._uploads if isinstance(effect, e.Upload | e.GetPiece) else set(),
-        )
-        running.add(call)
+        call, stoppable = (process.name, life, effect.id), isinstance(effect, e.Upload | e.GetPiece)
+        if stoppable:
+            self._uploads.add(call)
+
+        def active() -> bool:
+            return not stoppable or call in self._uploads
 
         async def work() -> None:
-            while process.life == life and call in running:
+            while process.life == life and active():
                 outcome = await self._attempt(process, target, serve)
                 if not isinstance(outcome, TransientFailure):
                     assert target is not None
@@ -364,8 +365,8 @@ class DataService:
                 await self._pause(_TRY_AGAIN_US)
 
         def report(outcome: Any) -> None:
-            if call in running:
-                running.remove(call)
+            if active():
+                self._uploads.discard(call)
                 failed = isinstance(outcome, str)
                 world.deliver(process, e.TransferFailed(id=effect.id, reason=outcome) if failed else end(outcome))
 

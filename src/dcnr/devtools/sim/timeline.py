@@ -27,6 +27,10 @@ def trace_line(entry: TraceEntry) -> str:
     return f"{time_us / 1e6:12.6f} {name:14} {text}" + ("" if thing is None else f" {brief(thing)}")
 
 
+def peer_id(number: int) -> PeerId:
+    return PeerId(f"{number:032x}")
+
+
 class Timeline(ABC):
     """Discrete-event scheduler with one event heap, one seeded random generator, and the trace."""
 
@@ -97,7 +101,7 @@ class Timeline(ABC):
         self, role: str, address: str, offered: Capabilities, build: Callable[[StartArguments], Any], **more: Any
     ) -> Process:
         """Add a process with a random peer id, named after its host. It does not run yet."""
-        name, peer = offered.hostname, PeerId(f"{self.random.getrandbits(128):032x}")
+        name, peer = offered.hostname, peer_id(self.random.getrandbits(128))
         process = Process(name=name, role=role, peer=peer, address=address, capabilities=offered, build=build, **more)
         self.add(process)
         return process

@@ -38,7 +38,8 @@ class GroupedMatrix(Matrix):
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:
         if (self.format.weight_dtype == "int8") != (self.format.activation_dtype == "int16"):
             raise UsageError(
-                f"weight format {self.format.name}: this packing pairs int8 weights with int16 activations"
+                f"weight format {self.format.name!r}: the packing 'grouped' takes int8 weights with int16 activations, "
+                "and float weights with float32 activations"
             )
         return {
             "weights": allocate((PLANES, self.panels, self.groups, BLOCK), self.format.weight_dtype),
