@@ -10,6 +10,8 @@ from dcnr.ids import VNodeId
 
 BASE_KERNELS: Final = "base"
 """The kernel family that every served model uses. Its known answers are frozen, so a new kernel belongs to another family."""
+WITH_BACKWARD: Final = frozenset({BASE_KERNELS})
+"""The kernel families whose layers have a backward pass, so that LoRA can train on their quantized weights."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,14 +26,15 @@ def why_no_kv_cache(network: Network) -> str:
     if len({entry.name for entry in entries}) != 1 or entries[0].dtype != "int64" or len(entries[0].shape) != 1:
         return "the model does not have exactly one input, a sequence of tokens"
     for vnode in network.order:
-        if vnode in needed and (reason := _mixes(network.vnodes[vnode])):
+        if vnode in needed and (reason := why_mixes_positions(network.vnodes[vnode])):
             return f"VNode {vnode!r} {reason}"
     if len(network.vnodes[result.node_id].outputs[result.slot_id].shape) != 2:
         return f"output {result.name!r} is not [tokens, vocabulary]"
     return ""
 
 
-def _mixes(info: VNodeInfo) -> str:
+def why_mixes_positions(info: VNodeInfo) -> str:
+    """Returns how a VNode reads other positions than the kernels can; '' = it reads only its own and earlier ones."""
     kind = CATALOGUE[info.node.type]
     if state_of(info):
         return "" if info.settings.get("causal", True) else "attends to later positions"

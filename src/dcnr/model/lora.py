@@ -23,6 +23,10 @@ ALPHA_MOST = 1e6
 SUFFIX = "_lora"
 """What the id of an adapter VNode adds to that of its layer."""
 _PREFIX = "lora:"
+INT8, FLOAT32 = BASE_PRECISIONS = "int8", "float32"
+"""The precisions in which training reads the frozen weights: the packed ones that serve, with native kernels; or the originals, in torch."""
+INT8_BASE = "int8_base"
+"""Name of the graph rewrite (:mod:`dcnr.model.int8_base`) of a session with the base precision ``int8``."""
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -30,15 +34,25 @@ class LoRA:
     """Fine-tuning with low-rank adapters: the model's weights are frozen, and each target matrix W acts as W + alpha / rank * B @ A.
 
     ``alpha`` defaults to twice the rank. ``targets``: some of q, k, v, o, up, gate and down, or peft's names such as ``q_proj``, as a list
-    or separated by commas; by default all linear layers but the output head. Raises :class:`~dcnr.errors.UsageError` for other values.
+    or separated by commas; by default all linear layers but the output head. ``base_precision``: ``int8`` trains on the quantized weights
+    that serve, with equal bits on every CPU; ``float32`` on the original ones; by default the client chooses. Raises
+    :class:`~dcnr.errors.UsageError` for other values.
     """
 
     rank: int
     alpha: float
     targets: tuple[str, ...]
     """The adapted matrices in the order of :data:`TARGETS`; empty = all that the model has."""
+    base_precision: str | None
+    """One of :data:`BASE_PRECISIONS`; ``None`` = it was not chosen, which in a recipe means ``float32``. It is no property of a release."""
 
-    def __init__(self, rank: int = 8, alpha: float | None = None, targets: str | Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        rank: int = 8,
+        alpha: float | None = None,
+        targets: str | Sequence[str] = (),
+        base_precision: str | None = None,
+    ) -> None:
         if type(rank) is not int or not 1 <= rank <= RANK_MOST:
             raise UsageError(
                 f"lora_rank must be an integer from 1 to {RANK_MOST}, found {rank!r:.40}", argument="lora_rank"
@@ -48,12 +62,21 @@ class LoRA:
             raise UsageError(
                 f"lora_alpha must be above 0 and at most {ALPHA_MOST:,.0f}, found {alpha!r:.40}", argument="lora_alpha"
             )
+        if base_precision not in (None, *BASE_PRECISIONS):
+            raise UsageError(
+                f"base_precision must be int8 or float32, found {base_precision!r:.40}", argument="base_precision"
+            )
+        object.__setattr__(self, "base_precision", base_precision)
         object.__setattr__(self, "rank", rank)
         object.__setattr__(self, "alpha", float(alpha))
         object.__setattr__(self, "targets", _targets(targets))
 
     def __str__(self) -> str:
         return f"rank {self.rank}, alpha {self.alpha:g}, on {', '.join(self.targets) or 'all linear layers'}"
+
+    def on_base(self, base_precision: str | None) -> LoRA:
+        """Returns the same adapters with another ``base_precision``."""
+        return LoRA(self.rank, self.alpha, self.targets, base_precision)
 
     @property
     def scale(self) -> float:
@@ -96,12 +119,14 @@ def implied_lora(asked: LoRA | None, rewrites: Iterable[str]) -> LoRA | None:
     """Returns the settings for training a release with these ``rewrites``. An adapter release implies its own, unless the user has
     ``asked`` for others than the defaults. Raises :class:`UsageError` as :func:`lora_in` does."""
     own = lora_in(rewrites)
-    return own if own is not None and asked in (None, LoRA()) else asked
+    if own is None or (asked is not None and asked.rewrite != LoRA().rewrite):
+        return asked
+    return own.on_base(None if asked is None else asked.base_precision)
 
 
 def check_continued(lora: LoRA | None, rewrites: Iterable[str], release: str) -> None:
     """Raises :class:`UsageError` if a release with these ``rewrites`` is an adapter, and ``lora`` are not its settings."""
-    if (own := lora_in(rewrites)) not in (None, lora):
+    if (own := lora_in(rewrites)) is not None and (lora is None or lora.rewrite != own.rewrite):
         raise UsageError(
             f"lora: release {release!r} is an adapter with {own}, which further training must keep. For other settings, train its base, "
             "or merge it (`dcnr model export-hf --merge`) and import the result",

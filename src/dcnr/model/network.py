@@ -120,6 +120,8 @@ class Network:
     """The adapter of each layer that LoRA adapts."""
     frozen: frozenset[VNodeId] = field(default=frozenset(), repr=False)
     """With LoRA, the VNodes whose weights stay those of the base release: all with parameters, except the adapters."""
+    int8_base: bool = False
+    """Whether the native kernels compute the model, on the packed int8 form of its frozen weights (:mod:`dcnr.model.int8_base`)."""
     trims_padding: bool = False
     """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
 

@@ -9,10 +9,11 @@ session's record names those that it was trained with.
 - ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
   since inference needs the logits. With LoRA or trimmed padding, it is also done if the logits are a declared output.
 
-A recipe asks for three more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose stored names contain their settings:
+A recipe asks for four more (:attr:`dcnr.session.recipe.Recipe.rewrites`), whose stored names contain their settings:
 
 - ``context:N``: the inputs have N tokens (:mod:`dcnr.model.positions`).
 - ``lora:...``: the weights are frozen, and adapters are inserted (:mod:`dcnr.model.adapters`). Releases keep this one.
+- ``int8_base``: the frozen weights are read in int8, and the output head is colocated with its loss (:mod:`dcnr.model.int8_base`).
 - ``trim_padding``: a microbatch ends with its longest example.
 """
 
@@ -27,7 +28,8 @@ from dcnr.ids import VNodeId
 from dcnr.model.adapters import with_adapters
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition, Edge, Node
-from dcnr.model.lora import Rewrite, is_lora, lora_in
+from dcnr.model.int8_base import on_int8_base, with_head_beside_loss
+from dcnr.model.lora import INT8_BASE, Rewrite, is_lora, lora_in
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.positions import trimming, with_context
@@ -85,7 +87,9 @@ def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
         if name == "attention_heads":
             heads |= {vnode: _stacked(run, vnode) for vnode, node in change.nodes.items() if node is not None}
         run = replace(analyse(definition), id=network.id, rewrites=(*run.rewrites, name), heads=heads)
-    if lora is not None:
+    if lora is not None and INT8_BASE in names:
+        run = on_int8_base(with_adapters(with_head_beside_loss(run), lora))
+    elif lora is not None:
         run = with_adapters(run, lora)
     if "trim_padding" in names:
         run = replace(trimming(run), rewrites=(*run.rewrites, "trim_padding"))

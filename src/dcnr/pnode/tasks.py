@@ -35,6 +35,10 @@ class Load:
     """Whether to take only the object's weights, with a fresh optimizer state: the object may come from another session."""
     hashes: bool = False
     """Whether to return the hash that the loaded state would have as a stored object, for the host's receipts."""
+    written: Network | None = None
+    """With ``files``, the model as in its file, from which the name of the packed weights follows."""
+    files: tuple[tuple[VNodeId, str], ...] = ()
+    """For a frozen VNode of an int8 base, in place of ``source``: the paths in the weight cache of all frozen VNodes of its stage."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +72,8 @@ class Forward:
     """The k for an evaluation's top-1 and top-k accuracy counts; 0 = do not count."""
     measured: tuple[TensorRef, ...] = ()
     """Received activations whose norm and direction the anomaly detector needs."""
+    spare_bytes: int = 0
+    """With an int8 base, the memory beyond the stage's estimate in which this microbatch may keep activations instead of recomputing them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

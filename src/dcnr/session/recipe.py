@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.model.lora import LoRA, Rewrite
+from dcnr.model.lora import INT8, INT8_BASE, LoRA, Rewrite
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
@@ -43,6 +43,8 @@ LONG_CONTEXT = "long-context"
 """Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
 LORA = "lora"
 """Name of the PNode feature of training and serving models with LoRA adapters."""
+LORA_INT8 = "lora-int8"
+"""Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
 
@@ -346,9 +348,19 @@ class Recipe(RecipeOptions):
         return self.exact == MIXED
 
     @property
+    def int8_base(self) -> bool:
+        """Whether LoRA adapters are trained on the int8 weights that serve, with the native kernels."""
+        return self.lora is not None and self.lora.base_precision == INT8
+
+    @property
     def rewrites(self) -> tuple[Rewrite, ...]:
         """The graph rewrites (:mod:`dcnr.model.rewrite`) that this recipe asks for. A record stores the names from ``Network.rewrites``."""
-        asked = (self.context and f"context:{self.context}", self.lora, self.trim_padding and "trim_padding")
+        asked = (
+            self.context and f"context:{self.context}",
+            self.lora,
+            self.int8_base and INT8_BASE,
+            self.trim_padding and "trim_padding",
+        )
         return tuple(rewrite for rewrite in asked if rewrite)
 
     def learning_rate(self, step: int) -> float:
@@ -417,6 +429,8 @@ class Recipe(RecipeOptions):
             value["columns"] = dict(self.columns)
         if self.lora is not None:
             value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
+            if not self.int8_base:  # Older versions can then read the recipe.
+                del value["lora"]["base_precision"]
         return value
 
     @staticmethod
@@ -462,6 +476,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
     "delay": lambda recipe, _: recipe.delay != 0,
     LORA: lambda recipe, _: recipe.lora is not None,
+    LORA_INT8: lambda recipe, _: recipe.int8_base,
     "context": lambda recipe, _: recipe.context != 0,
     "trim-padding": lambda recipe, _: recipe.trim_padding,
     INFERENCE: lambda recipe, _: False,

@@ -87,6 +87,8 @@ class Microbatch:
     """Why the GPU is not to be used again in this session, as its owner or an earlier worker process has found; '' = it is."""
     threads: int = 1
     """Number of microbatches for which the CPU has memory. More may be in flight for a GPU."""
+    spare_bytes: int = 0
+    """With an int8 base, the memory beyond the session's estimate in which activations may be kept instead of being recomputed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

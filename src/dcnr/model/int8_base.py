@@ -1,0 +1,78 @@
+"""The rewrite for LoRA on the int8 weights that serve (QLoRA): which models the native kernels can train, and their numeric class."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from dcnr.errors import InvalidNetwork
+from dcnr.model.analysis import analyse
+from dcnr.model.declarations import WITH_BACKWARD
+from dcnr.model.kv_cache_support import kernel_families, why_mixes_positions
+from dcnr.model.lora import INT8_BASE
+from dcnr.model.network import Network, VNodeInfo, required_group
+
+INT8_CLASS: Final = "0" * 64
+"""The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
+FUSED_HEAD: Final = "tied_lm_head_ce"
+
+
+def why_no_int8_base(network: Network) -> str:
+    """Returns why the native kernels cannot train a model, as written or rewritten; '' = they can."""
+    definition = network.definition
+    if len(definition.costs) != 1:
+        return f"the model has {len(definition.costs)} losses, and the kernels compute one"
+    loss = network.vnodes[definition.costs[0].node_id]
+    if loss.node.type != FUSED_HEAD and loss.settings.get("cost_function") != "ce_logits":
+        return f"the loss {loss.node.id!r} is not a cross entropy of logits"
+    tokens = (*definition.inputs, *network.cost_targets())
+    if len({entry.name for entry in definition.inputs}) != 1 or any(
+        (spec.dtype, spec.shape) != ("int64", tokens[0].shape[:1]) for spec in tokens
+    ):
+        return "the model does not predict a sequence of tokens from one"
+    needed, others = network.upstream([loss.node.id]), {loss.node.id, *network.adapter_vnodes}
+    for vnode in network.order:
+        if vnode not in needed:
+            return f"VNode {vnode!r} does not lead to the loss"
+        if vnode not in others and (reason := _why_no_backward(network.vnodes[vnode])):
+            return f"VNode {vnode!r} {reason}"
+    return ""
+
+
+def _why_no_backward(info: VNodeInfo) -> str:
+    if not (families := kernel_families(info)) or not WITH_BACKWARD.issuperset(families):
+        return f"of type {info.node.type!r} has no backward kernel"
+    if other := {spec.dtype for spec in (*info.outputs, *info.parameters)} - {"float32"}:
+        return f"computes in {min(other)}, and the kernels in float32"
+    return why_mixes_positions(info)
+
+
+def output_head(network: Network) -> VNodeInfo | None:
+    """Returns the linear layer whose logits only the loss reads, unless it is fused with the loss already, or a metric measures it."""
+    loss = network.vnodes[network.definition.costs[0].node_id]
+    if loss.node.type == FUSED_HEAD or (edge := loss.in_edges[0]) is None:
+        return None
+    head = network.vnodes[network.definition.edges[edge].source]
+    alone = head.out_edges == ((edge,),) and head.node.id not in network.metrics
+    return head if head.node.type == "linear" and alone else None
+
+
+def with_head_beside_loss(network: Network) -> Network:
+    """Returns the model with its output head and its loss in one kernel group, so that logits can be computed a chunk at a time.
+
+    Raises :class:`InvalidNetwork` if the native kernels cannot train the model.
+    """
+    given = network.definition
+    if reason := why_no_int8_base(network):
+        raise InvalidNetwork([f"base_precision: model {given.name!r} needs float32, because {reason}"])
+    if (head := output_head(network)) is None:
+        return network
+    group = {"colocate_group": required_group(head.settings) or head.node.id, "colocate_policy": "required"}
+    joined = head.node.id, given.costs[0].node_id
+    nodes = tuple(replace(node, config={**node.config, **group}) if node.id in joined else node for node in given.nodes)
+    return replace(analyse(replace(given, nodes=nodes)), id=network.id, rewrites=network.rewrites, heads=network.heads)
+
+
+def on_int8_base(adapted: Network) -> Network:
+    """Marks a model with adapters as one that the native kernels compute."""
+    return replace(adapted, int8_base=True, rewrites=(*adapted.rewrites, INT8_BASE))
