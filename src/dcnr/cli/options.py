@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from dcnr.model.lora import BASE_PRECISIONS
 from dcnr.session.recipe import OPTIMIZERS
 
 # --- of most commands ----------------------------------------------------------------------------------------
@@ -46,6 +47,14 @@ LoraAlphaOption = Annotated[
 LoraTargetsOption = Annotated[
     str,
     typer.Option("--lora-targets", metavar="NAME,...", help="Some of q, k, v, o, up, gate and down. Default: all."),
+]
+BasePrecisionOption = Annotated[
+    str | None,
+    typer.Option(
+        "--base-precision",
+        help="Of the frozen weights: int8 (less memory, faster, equal bits on every CPU) or float32. Default: int8 where it can run.",
+        autocompletion=lambda: list(BASE_PRECISIONS),
+    ),
 ]
 
 # --- of data -------------------------------------------------------------------------------------------------

@@ -105,8 +105,10 @@ def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
     return OPTIMIZERS[kind](**given)
 
 
-def make_lora(wanted: bool, rank: int | None, alpha: float | None, targets: str) -> LoRA | None:
-    """Builds the LoRA settings from ``--lora`` and its three options, each of which implies it. Raises :class:`UsageError`."""
-    if not wanted and rank is None and alpha is None and not targets:
+def make_lora(
+    wanted: bool, rank: int | None, alpha: float | None, targets: str, base_precision: str | None
+) -> LoRA | None:
+    """Builds the LoRA settings from ``--lora`` and its options, each of which implies it. Raises :class:`UsageError`."""
+    if not wanted and rank is None and alpha is None and not targets and base_precision is None:
         return None
-    return LoRA(LoRA().rank if rank is None else rank, alpha, targets)
+    return LoRA(LoRA().rank if rank is None else rank, alpha, targets, base_precision)

@@ -13,6 +13,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings, training_flags
 from dcnr.cli.options import (
+    BasePrecisionOption,
     JsonOption,
     LoraAlphaOption,
     LoraOption,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 @headings(
     {
         DATA: "data column",
-        FINE_TUNING: "lora lora_rank lora_alpha lora_targets",
+        FINE_TUNING: "lora lora_rank lora_alpha lora_targets base_precision",
         LENGTH: "",
         OPTIMIZER: "optimizer momentum",
         PARALLELISM: "",
@@ -79,6 +80,7 @@ def plan(
     lora_rank: LoraRankOption = None,
     lora_alpha: LoraAlphaOption = None,
     lora_targets: LoraTargetsOption = "",
+    base_precision: BasePrecisionOption = None,
     pnodes: Annotated[
         Path | None,
         typer.Option(
@@ -113,7 +115,7 @@ def plan(
         model,
         data,
         optimizer=make_optimizer(optimizer, momentum=momentum),
-        lora=make_lora(lora, lora_rank, lora_alpha, lora_targets),
+        lora=make_lora(lora, lora_rank, lora_alpha, lora_targets, base_precision),
         columns=parse_columns(column or ()),
         unchosen=("lr",),
         **{name: value for name, value in options.items() if value is not None},

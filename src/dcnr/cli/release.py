@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
     """Returns the fields of a release for ``--json``."""
+    from dcnr.session.release import base_precision_of
+
     release, lora = info.release, info.release.lora
     return {
         "release": info.id,
@@ -31,6 +33,7 @@ def release_facts(info: ReleaseInfo) -> dict[str, Any]:
         "size_bytes": release.own_bytes,
         "base": release.base_id or None,
         "lora": None if lora is None else {"rank": lora.rank, "alpha": lora.alpha, "targets": list(lora.targets)},
+        "base_precision": base_precision_of(release.origin) or None,
         "licence": release.licence,
         "origin": dict(release.origin),
         "added_unix_s": info.added_unix_s,
@@ -106,7 +109,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.session.release import TOKENIZER_CONFIG, is_mixed
+    from dcnr.session.release import TOKENIZER_CONFIG, base_precision_of, is_mixed
 
     release = info.release
     defaults = dict(release.generation)
@@ -117,6 +120,7 @@ def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> N
         "model": f"{info.shown_model}, {release.network[:12]}",
         "size": size(release.own_bytes),
         "LoRA adapter": _adapter(release),
+        "base precision in training": base_precision_of(release.origin),
         "license": release.licence or "not known",
         "from": came_from(info),
         "data": release.origin.get("data", ""),

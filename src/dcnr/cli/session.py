@@ -97,7 +97,8 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         info, files = run.info(), run.files()
         names = Names(() if json else net.nodes(), ids=Verbose.on)
     record = json_module.loads(files.record)
-    recipe = trained(Record.from_bytes(files.record).recipe, map(Entry.from_bytes, files.entries)).to_json()
+    recorded = Record.from_bytes(files.record).recipe
+    recipe = trained(recorded, map(Entry.from_bytes, files.entries)).to_json()
     definition = json_module.loads(files.definition)
     init = record["init"]
     optimizers = {n["id"]: n["config"]["optimizer"] for n in definition["nodes"] if "optimizer" in n["config"]}
@@ -111,6 +112,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
                 "audits": audit_facts(info),
                 "faults": [asdict(fault) for fault in info.faults],
                 "recipe": recipe,
+                "base_precision": recorded.base_precision or None,
                 "init_from": None if init is None else {"session": init[0], "step": init[1], "manifest": init[2]},
                 "optimizers": optimizers,
                 "placement": placement,
@@ -127,7 +129,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     }
     facts |= {"reason": names.in_text(info.reason), "created": moment(info.created_unix_s), "checkpoints": commits}
     facts["log entries"] = len(files.entries)
-    facts["exactness"] = NOT_REPEATABLE * Record.from_bytes(files.record).recipe.mixed
+    facts["exactness"] = NOT_REPEATABLE * recorded.mixed
     if info.validation:
         facts["validation"] = (describe(parse(Evaluated.kind, info.validation)) or "").removeprefix("validation ")
     facts |= audits_in_words(audit_facts(info))
@@ -148,7 +150,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     if "extensions" in recipe:
         recipe["extensions"] = added_rates(recipe["extensions"])
     if "lora" in recipe:
-        recipe["lora"] = str(Record.from_bytes(files.record).recipe.lora)
+        recipe |= {"lora": str(recorded.lora), "base_precision": recorded.base_precision}
     print_fields({f"  {name.replace('_', ' ')}": in_words(value) for name, value in recipe.items()})
     if optimizers:
         say("VNodes with their own optimizer")

@@ -10,6 +10,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.flags import TRAINING, headings, training_flags
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import (
+    BasePrecisionOption,
     ClassesOption,
     DataFromOption,
     JsonOption,
@@ -78,7 +79,7 @@ def refuse_idle(options: TrainOptions) -> None:
 @headings(
     {
         DATA: "data column classes skip_unreadable data_from",
-        FINE_TUNING: "lora lora_rank lora_alpha lora_targets",
+        FINE_TUNING: "lora lora_rank lora_alpha lora_targets base_precision",
         LENGTH: "",
         OPTIMIZER: "lr schedule warmup min_lr optimizer weight_decay betas eps momentum",
         MODEL: "",
@@ -120,6 +121,7 @@ def train(
     lora_rank: LoraRankOption = None,
     lora_alpha: LoraAlphaOption = None,
     lora_targets: LoraTargetsOption = "",
+    base_precision: BasePrecisionOption = None,
     optimizer: OptimizerOption = "adamw",
     lr: Annotated[
         float | None, typer.Option(help="Peak learning rate. Default: 0.0003; with LoRA up to 0.001.")
@@ -191,7 +193,7 @@ def train(
             optimizer, lr=lr, betas=betas, eps=eps, weight_decay=weight_decay, momentum=momentum
         ),
         "schedule": Schedule(kind=schedule, warmup=warmup or 0, min_lr=min_lr),
-        "lora": make_lora(lora, lora_rank, lora_alpha, lora_targets),
+        "lora": make_lora(lora, lora_rank, lora_alpha, lora_targets, base_precision),
         "unchosen": [name for name, value in (("lr", lr), ("warmup", warmup)) if value is None],
     }
     # Report mistakes in options and files before a missing network.

@@ -15,7 +15,7 @@ from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
 from dcnr.people.provenance import contributions
 from dcnr.session.recipe import NOT_REPEATABLE
-from dcnr.session.release import Release, is_mixed
+from dcnr.session.release import Release, base_precision_of, is_mixed
 
 _HUB_LICENCE = re.compile(
     r"mit|isc|ncsa|zlib|wtfpl|unlicense|unknown|other|gemma|llama\d(\.\d)?|[al]?gpl(-\d\.\d)?|(apache|afl|artistic|bsl|cc0|ecl|epl|eupl|mpl|osl)-\d\.\d"
@@ -60,6 +60,8 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         facts["Data"] = f"{_code(origin['data'])}, {_code(origin.get('examples', '?'))} training examples"
     if lora is not None:
         facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
+    if precision := base_precision_of(origin):
+        facts["Base precision in training"] = precision
     if "step" in origin:
         facts["Steps trained"] = _code(origin["step"])
     if is_mixed(origin):

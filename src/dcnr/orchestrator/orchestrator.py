@@ -70,6 +70,7 @@ from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Author
+from dcnr.session.recipe import FEATURES
 
 
 class OrchestratorMachine:
@@ -427,4 +428,5 @@ class OrchestratorMachine:
             community="" if effects.community is None else effects.community.id,
             idle=self._pnodes.idle(peer),
             group_idle=self._pnodes.idle(peer, group=True),
+            features=tuple(FEATURES),
         )

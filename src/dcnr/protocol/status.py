@@ -116,3 +116,5 @@ class Status(Message):
     """Why sessions do not use the PNode that :class:`GetStatus` names."""
     group_idle: str = ""
     """Why sessions do not use the group machines of that PNode."""
+    features: tuple[str, ...] = ()
+    """Entries of ``dcnr.session.recipe.FEATURES`` that the orchestrator knows; empty up to version 0.3."""

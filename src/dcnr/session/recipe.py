@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.model.lora import INT8, INT8_BASE, LoRA, Rewrite
+from dcnr.model.lora import FLOAT32, INT8, INT8_BASE, LoRA, Rewrite
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
@@ -296,6 +296,11 @@ class Recipe(RecipeOptions):
             raise _wrong("gradient_bits", f"must be 0, 8 or 16, found {_shown(self.gradient_bits)}")
         if self.gradient_bits and self.weight_gradients != "step":
             raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
+        if self.int8_base and self.exact in (PORTABLE, MIXED):
+            raise _wrong(
+                "exact",
+                f"{self.exact} needs base_precision float32. With int8, every CPU computes the same bits anyway",
+            )
         if self.mixed and self.redundancy > 1:
             raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
         if self.mixed and not self.gradient_bits:
@@ -351,6 +356,11 @@ class Recipe(RecipeOptions):
     def int8_base(self) -> bool:
         """Whether LoRA adapters are trained on the int8 weights that serve, with the native kernels."""
         return self.lora is not None and self.lora.base_precision == INT8
+
+    @property
+    def base_precision(self) -> str:
+        """The precision in which LoRA reads the frozen weights; '' = there are none."""
+        return "" if self.lora is None else self.lora.base_precision or FLOAT32
 
     @property
     def rewrites(self) -> tuple[Rewrite, ...]:

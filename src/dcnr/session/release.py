@@ -28,7 +28,7 @@ from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef
 from dcnr.session.documents import field_values, parsing
-from dcnr.session.recipe import MIXED
+from dcnr.session.recipe import MIXED, Recipe
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 
 FORMAT = 2
@@ -275,6 +275,14 @@ def trained_origin(session: str, record: Record, step: int, parent: Release | No
 def is_mixed(origin: Mapping[str, str | int]) -> bool:
     """Whether the :attr:`Release.origin` names a session with ``--exact mixed``, whose weights cannot be recomputed bit for bit."""
     return f'"exact":"{MIXED}"' in str(origin.get("recipe", ""))
+
+
+def base_precision_of(origin: Mapping[str, str | int]) -> str:
+    """Returns the base precision of the LoRA session that a :attr:`Release.origin` names; '' = it names none that this version can read."""
+    try:
+        return Recipe.from_bytes(str(origin.get("recipe", "")).encode()).base_precision
+    except UsageError:
+        return ""
 
 
 def release_in(source: InitialCheckpoint | None) -> str:

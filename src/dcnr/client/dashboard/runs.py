@@ -205,6 +205,7 @@ class WatchedRun:
             "delay": recipe.delay,
             "redundancy": recipe.redundancy,
             "exact": "mixed: repeating the run gives other bits" if recipe.mixed else recipe.exact,
+            **({} if recipe.lora is None else {"LoRA": str(recipe.lora), "base precision": recipe.base_precision}),
             "seed": str(recipe.seed),  # JavaScript would round it.
             "began with": "random weights" if init is None else shown_source(init, self.info.init_release),
         }

@@ -9,13 +9,14 @@ const Name = ({ release }) => html`<th scope="row"><a href="#/releases/${release
 
 function recipeOf(origin) {
   try {
-    return JSON.stringify(JSON.parse(origin.recipe), null, 2);
+    return JSON.parse(origin.recipe);
   } catch {
-    return ""; // An imported model has none.
+    return null; // An imported model has none.
   }
 }
 
 function provenance({ origin, ...release }) {
+  const recipe = recipeOf(origin);
   const hub = origin.base_hub ?? origin.hub;
   const revision = origin.base_revision ?? origin.revision;
   const base = [origin.base !== hub && origin.base, hub && `${hub}${revision ? `, revision ${revision.slice(0, 12)}` : ""}`].filter(Boolean).join(", from ");
@@ -28,10 +29,11 @@ function provenance({ origin, ...release }) {
         ["License", release.licence || "not known"],
         ["Data", origin.data && `${origin.data}, ${count(origin.examples, "training example")}`],
         ["Training", origin.step && `${count(origin.step, "step")}${release.lora && `; LoRA ${release.lora}`}`],
+        ["Base precision in training", recipe?.lora && (recipe.lora.base_precision ?? "float32")],
         ...Object.entries(release.contributions),
         ["Id", release.id],
       ]} />
-      ${recipeOf(origin) && html`<details><summary>Recipe</summary><pre>${recipeOf(origin)}</pre></details>`}
+      ${recipe && html`<details><summary>Recipe</summary><pre>${JSON.stringify(recipe, null, 2)}</pre></details>`}
     <//>`;
 }
 
