@@ -11,6 +11,8 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.flow import Flows
 from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
@@ -54,6 +56,7 @@ class Office:
     def find(self, excluded: Sequence[str] = ("audited",), session: str = "s", **named: Any) -> None:
         wanted = AuditorQuery(
             session=SessionId(session),
+            network=analyse(mlp(4, [4], 4).definition()),
             numeric_class="one",
             draw=Draw(interval=Sha256("interval"), secret="", next=""),
             excluded=[PeerId(peer) for peer in excluded],

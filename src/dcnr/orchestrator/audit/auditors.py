@@ -9,6 +9,7 @@ from functools import partial
 from dcnr.flow import Asked
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
+from dcnr.model.network import Network
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.evidence import EvidenceArchive
 from dcnr.orchestrator.audit.pipeline.audit import Audit
@@ -16,6 +17,7 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
@@ -35,6 +37,7 @@ class AuditorQuery:
     """The requirements for the next auditor of an audit."""
 
     session: SessionId
+    network: Network
     numeric_class: str
     """Numeric class of the audited PNode."""
     draw: Draw
@@ -178,7 +181,7 @@ class Auditors:
             if node.available
             and peer not in query.excluded
             and node.operator not in operators
-            and (node.capabilities.numeric_class != query.numeric_class) == query.across
+            and (offer_for(query.network, node.capabilities).numeric_class != query.numeric_class) == query.across
             and not self._is_slow(peer, audited)
         ]
 

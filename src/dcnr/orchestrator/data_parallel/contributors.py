@@ -10,6 +10,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software
 from dcnr.orchestrator.session.views import SessionView, TrainingView
 from dcnr.protocol import messages as m
@@ -69,9 +70,10 @@ def class_of(session: TrainingView, node: Node, before: str = "") -> str:
     """The numeric class in which a PNode contributes to a session; '' = it offers none that the session admits. It keeps the class that it
     had ``before`` if it may, because a change ends its worker process."""
     mixed = session.recipe.mixed and node.descriptor.peer not in session.state.updaters
-    if mixed and before in offered_classes(node.capabilities):
+    offered = offer_for(session.network, node.capabilities)
+    if mixed and before in offered_classes(offered):
         return before
-    return contributor_class(node.capabilities, updaters_class(session), mixed=mixed)
+    return contributor_class(offered, updaters_class(session), mixed=mixed)
 
 
 def updaters_class(session: SessionView) -> str:
@@ -80,14 +82,16 @@ def updaters_class(session: SessionView) -> str:
 
 def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     """The reason why a PNode cannot contribute to a session; '' = it can."""
-    offered = node.capabilities
+    offered = offer_for(session.network, node.capabilities)
     if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
     if peer in session.excluded:
         return EXCLUDED
     if not offered.contributing_class and not offered.portable_class:
         return "it cannot compute complete models, or is too old"
-    return missing_software(session, node) if class_of(session, node) else _other_class(session, offered)
+    if class_of(session, node) or session.network.int8_base:  # There, another class means an older version.
+        return missing_software(session, node)
+    return _other_class(session, offered)
 
 
 def _other_class(session: TrainingView, offered: m.Capabilities) -> str:

@@ -30,6 +30,7 @@ from dcnr.orchestrator.data_parallel.recruiting import UpdaterRecruiting
 from dcnr.orchestrator.data_parallel.step import DataParallelStep, StepContext
 from dcnr.orchestrator.data_parallel.updaters import UpdaterFailover, updater_progress
 from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.placing import Placing
@@ -247,7 +248,7 @@ class DataParallel(Strategy):
         if node is not None and self._running and not obstacle(session, peer, node):
             contributor = self._contributors.setdefault(peer, Contributor())
             contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
-            contributor.throughput.gflops = thread_gflops(node.capabilities, numeric_class)
+            contributor.throughput.gflops = thread_gflops(offer_for(session.network, node.capabilities), numeric_class)
             session.effects.send(peer, invitation(session, peer, numeric_class))
 
     def uses(self, peer: PeerId) -> bool:

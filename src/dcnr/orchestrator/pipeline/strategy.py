@@ -16,6 +16,7 @@ from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.twins import Twins
 from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.pipeline.rebalancing import Rebalancing
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.session.eligibility import EXCLUDED
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.moves import Moves
@@ -165,7 +166,7 @@ class PipelineParallel(Strategy):
         if peer in self._session.excluded:
             return EXCLUDED
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
-        if node.capabilities.numeric_class not in classes:
+        if offer_for(self._session.network, node.capabilities).numeric_class not in classes:
             return "its bits would differ, because it has another numeric class than the session"
         if node.capabilities.memory_bytes < (typical_bytes := self._placing.typical_unit_bytes):
             return f"it has less memory than the {mb(typical_bytes)} that a typical layer of the model needs"

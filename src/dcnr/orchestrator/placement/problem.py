@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import TypeVar
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.compatibility import announced
 from dcnr.model.group_partition import Capacity, VNodes, cut
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.dataset import Manifest
 from dcnr.session.memory import hosted_bytes
-from dcnr.session.recipe import MIXED, Recipe
+from dcnr.session.recipe import LORA_INT8, MIXED, Recipe
 
 LINK_BYTES_PER_S = 8e8
 """Bandwidth assumed for a connection that is not known to be slower (measured on loopback with TLS)."""
@@ -88,6 +90,17 @@ def candidate(
         gpu_bytes=offered.accelerator_bytes,
         often_away=offered.often_away,
     )
+
+
+_Offer = TypeVar("_Offer", Candidate, Capabilities)
+
+
+def offer_for(network: Network, pnode: _Offer) -> _Offer:
+    """Returns what a PNode offers to a session that computes ``network``. With an int8 base, every PNode that has the feature computes in
+    one numeric class, in every role and at its native speed."""
+    if not network.int8_base or (pnode.features is not None and LORA_INT8 not in pnode.features):
+        return pnode
+    return replace(pnode, numeric_class=INT8_CLASS, contributing_class=INT8_CLASS, portable_class="")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +189,7 @@ def training_problem(
     """The problem of training ``network`` with ``recipe``, without a current placement."""
     return Problem(
         network=network,
-        candidates=tuple(candidates),
+        candidates=tuple(offer_for(network, one) for one in candidates),
         rows=recipe.rows,
         training=True,
         optimizer=recipe.optimizer.kind,

@@ -10,7 +10,13 @@ from dcnr.model.types import fewer
 from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
-from dcnr.session.recipe import PORTABLE, SEPARATE_WEIGHT_GRADIENTS
+from dcnr.session.recipe import LORA_INT8, PORTABLE, SEPARATE_WEIGHT_GRADIENTS
+
+_INSTEAD = {
+    frozenset({SEPARATE_WEIGHT_GRADIENTS}): "--weight-gradients microbatch",
+    frozenset({LORA_INT8}): "--base-precision float32",
+}
+"""The option with which a session does without a feature."""
 
 
 def usable(problem: Problem) -> tuple[list[Candidate], str]:
@@ -40,10 +46,8 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
         )
     if old:
         are, them = ("PNodes are", "them") if len(old) > 1 else ("PNode is", "it")
-        # A session can do without this one.
-        instead = (
-            ", or train with --weight-gradients microbatch" if set().union(*old) == {SEPARATE_WEIGHT_GRADIENTS} else ""
-        )
+        option = _INSTEAD.get(frozenset[str]().union(*old))
+        instead = f", or train with {option}" if option else ""
         reasons.append(f"{len(old)} {are} too old for this session ({_names(old)}): upgrade {them}{instead}")
     if ordinary:
         compute = "PNodes compute" if ordinary > 1 else "PNode computes"

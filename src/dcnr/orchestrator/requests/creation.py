@@ -37,7 +37,7 @@ from dcnr.session.fit import context_of, same_weights
 from dcnr.session.log import SessionState, manifest_key, object_key, record_key
 from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
-from dcnr.session.recipe import PORTABLE, Recipe
+from dcnr.session.recipe import LORA_INT8, PORTABLE, Recipe
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.session.release import release_in
 from dcnr.trust.tolerance import why_not_mixed
@@ -234,13 +234,16 @@ class Creation:
 
     async def _check_room(self, network: Network, run: Network, record: Record) -> None:
         """Raises :class:`NoCapacity` unless all PNodes together could hold the session when idle. ``run`` is ``network`` after rewrites. A
-        lack of portable PNodes, or of memory that only ``weight_gradients="step"`` needs, is no refusal: the session waits."""
+        lack of PNodes with portable kernels or an int8 base, or of memory that only ``weight_gradients="step"`` needs, is no refusal: the
+        session waits."""
         effects = self._effects
         node_types = required((network, run), record.catalogue, record.node_types)
         problem = self._sessions.planner.problem(
             run, record, node_types, lambda peer, node: node.capabilities.memory_bytes
         )
-        problem = replace(problem, features=tuple(name for name in problem.features if name != PORTABLE))
+        problem = replace(
+            problem, features=tuple(name for name in problem.features if name not in (PORTABLE, LORA_INT8))
+        )
         least = problem if problem.gradient_bits else replace(problem, weight_gradients="microbatch")
         answer = await plan(effects, least)
         if isinstance(answer, str):  # A refusal names the memory that the session would need as it was requested.

@@ -15,7 +15,7 @@ from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
 from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
+from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, offer_for
 from dcnr.orchestrator.placement.twins import paired
 from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.waiting import why_it_waits
@@ -250,9 +250,8 @@ class Placing:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
         session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
-        if any(nodes.usable(peer) is None for peer in peers) or not all(
-            answer.numeric_class in ("", *offered_classes(nodes[peer].capabilities)) for peer in peers
-        ):
+        offers = {peer: offer_for(session.network, node.capabilities) for peer in peers if (node := nodes.usable(peer))}
+        if not all(peer in offers and answer.numeric_class in ("", *offered_classes(offers[peer])) for peer in peers):
             self.place()
             return
         spot = {
@@ -260,7 +259,7 @@ class Placing:
                 peer=peer,
                 incarnation=nodes[peer].descriptor.incarnation,
                 worker=0,
-                numeric_class=answer.numeric_class or nodes[peer].capabilities.numeric_class,
+                numeric_class=answer.numeric_class or offers[peer].numeric_class,
             )
             for peer in peers
         }

@@ -80,7 +80,9 @@ class Verdicts:
                 continue
             if self._ended():
                 return UNAUDITED
-            if disagree or audit.across is not None or not (receivers := self._receivers_of(audit.interval, peer)):
+            # With an int8 base, only PNodes that are too old for the session have another numeric class.
+            exhausted = disagree or audit.across is not None or self._context.network.int8_base
+            if exhausted or not (receivers := self._receivers_of(audit.interval, peer)):
                 return self._undecided(audit, query)
             audit.across = receivers
         return result
@@ -106,6 +108,7 @@ class Verdicts:
         peer = audit.host.peer
         return AuditorQuery(
             session=self._context.id,
+            network=self._context.network,
             numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
             excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),

@@ -1,0 +1,86 @@
+"""Placement of LoRA on an int8 base: one numeric class for every CPU, and when older PNodes make a new session keep float32."""
+
+from dataclasses import replace
+
+import pytest
+
+from dcnr.devtools.sim.run import capabilities_of
+from dcnr.ids import Incarnation
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.orchestrator.placement.data_parallel import StepEstimator
+from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
+from dcnr.orchestrator.placement.problem import candidate, training_problem
+from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.placement.twins import paired
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import FEATURES, LORA_INT8, Recipe
+
+MODEL = analyse(templates.gpt(layers=2, dim=256, heads=4, vocab=256, context=256).definition())
+RECIPE = Recipe(steps=1, batch_size=8, microbatches=8, gradient_bits=8, lora=LoRA(base_precision="int8"))
+PIPELINE = replace(RECIPE, gradient_bits=0)
+
+
+def new(peer, cpu="intel", *, untrusted=False, **offered):
+    capabilities = replace(capabilities_of(peer, cpu, 8 << 30, 1.0), contributing_class=cpu, **offered)
+    descriptor = m.Descriptor(
+        peer=peer, incarnation=Incarnation(boot=1, nonce=1), role="pnode", addresses=(), version_min=1, version_max=1
+    )
+    return m.NodeInfo(
+        descriptor=descriptor,
+        capabilities=capabilities,
+        colour="green",
+        silent_s=0.0,
+        memory_free_bytes=0,
+        vnodes=(),
+        untrusted=untrusted,
+    )
+
+
+def old(peer, *arguments, **more):
+    return new(peer, *arguments, **{"features": tuple(FEATURES.keys() - {LORA_INT8})} | more)
+
+
+def problem(*nodes, recipe=RECIPE):
+    pnodes = (candidate(one.descriptor.peer, one.capabilities, one.capabilities.memory_bytes) for one in nodes)
+    return training_problem(rewritten(MODEL, (*TRAINING, *recipe.rewrites)), recipe, pnodes, window_extra=1)
+
+
+def test_every_cpu_with_the_feature_contributes_in_one_class():
+    asked = problem(new("a", portable_class="portable", portable_gflops=5.0), new("b", "arm"), old("c"))
+    placement = solve(asked)
+    assert (placement.numeric_class, placement.second_updater) == (INT8_CLASS, "b")
+    assert StepEstimator(asked, placement).step(8).microbatches == {"a": 4, "b": 4}
+
+
+def test_different_cpus_share_a_pipeline_and_are_twins():
+    asked = problem(new("a"), new("b", "arm"), old("c"), recipe=PIPELINE)
+    assert set(solve(asked).spots.values()) == {"a", "b"}
+    assert paired(asked, {}, {}).twins == {"a": "b"}
+
+
+def test_with_older_pnodes_alone_the_reason_names_both_remedies():
+    assert solve(problem(old("a"))) == (
+        "1 PNode is too old for this session (lora-int8): upgrade it, or train with --base-precision float32"
+    )
+
+
+@pytest.mark.parametrize(
+    ("nodes", "recipe", "reason"),
+    [
+        ([], RECIPE, ""),
+        ([new("a"), old("b")], RECIPE, ""),
+        ([old("a")], RECIPE, "1 older PNode is needed to hold the model"),
+        ([new("a", untrusted=True), old("b")], RECIPE, "1 older PNode is needed to update the model"),
+        ([new("a", untrusted=True), old("b")], PIPELINE, "1 older PNode is needed for audits"),
+        ([new("a"), old("b"), old("c")], RECIPE, "2 older PNodes are providing most of the speed"),
+        ([new("a"), old("b", gflops=99.0, memory_bytes=1 << 20)], RECIPE, ""),
+        ([new("a"), old("b", gflops=99.0, features=())], RECIPE, ""),
+        ([new("a"), replace(old("b", gflops=99.0), colour="gone")], RECIPE, ""),
+    ],
+)
+def test_a_new_session_keeps_float32_only_for_older_pnodes_that_it_needs(nodes, recipe, reason):
+    assert why_older_pnodes_are_needed(MODEL, recipe, nodes) == reason
