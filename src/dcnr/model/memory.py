@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dcnr.ids import VNodeId
+from dcnr.model.int8_memory import WORKER_BYTES, checkpoint_bytes, packed_bytes, workspace_bytes
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
 from dcnr.model.types import CATALOGUE, orthogonalised
@@ -17,6 +18,12 @@ BACKWARD_WORK = 3.0
 """A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
 FROZEN_WORK = 2.0
 """Forward passes that a training step costs in a layer with frozen weights, whose backward pass computes no weight gradient."""
+INT8_SPEEDUP = 1.7
+"""Speed of the int8 matrix multiplications as a multiple of torch's in float32, by which a PNode's speed is measured (on AVX2)."""
+RECOMPUTED_WORK = 0.7
+"""Forward passes that activation checkpointing adds with an int8 base. It skips the last product of each kernel group."""
+_KERNEL_COPIES = 2
+"""Copies of the adapters' weights that the native kernels keep, and as many of their gradients."""
 
 
 def mb(size_bytes: int) -> str:
@@ -88,13 +95,25 @@ def memory(
             # Without a backward only what leaves is kept; the rest is freed as the task runs.
             kept += _leaving_bytes(network, info, here)
         kept += _arriving_bytes(network, info, here)
-    return Memory(
+    need = Memory(
         weights=weights + sum(casts.values()),
         gradients=gradients,
         optimizer=state,
         snapshot=weights - _frozen_bytes(network, here) + state if training else 0,
         activations=window * rows * kept,
         transient=max(largest, updating),
+    )
+    if not network.int8_base:
+        return need
+    adapters = weights - _frozen_bytes(network, here)
+    # With full activation checkpointing. Memory that is free keeps more (:func:`~dcnr.model.int8_memory.recomputed_bytes`).
+    borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
+    return replace(
+        need,
+        weights=packed_bytes(network, here) + (1 + _KERNEL_COPIES) * adapters,
+        gradients=gradients + training * _KERNEL_COPIES * adapters,
+        activations=window * rows * (borders + training * checkpoint_bytes(network, here)),
+        transient=workspace_bytes(network, here, rows=rows, training=training),
     )
 
 
@@ -112,9 +131,13 @@ def contributor_bytes(
 
     It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. If
     several machines share the model, one has only ``vnodes``, with ``window`` microbatches in flight; waiting ones take a byte per gradient
-    value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a host.
+    value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a host. With an int8
+    base, all threads compute one microbatch.
     """
-    held, window = tuple(network.vnodes if vnodes is None else vnodes), window or threads
+    held = tuple(network.vnodes if vnodes is None else vnodes)
+    if network.int8_base:
+        return _int8_contributor_bytes(network, held, rows=rows, window=window or 1, delay=delay, updates=updates)
+    window = window or threads
     need = memory(network, held, rows=rows, window=window, training=True, weight_gradients="step")
     frozen = _frozen_bytes(network, held)
     steps = frozen + (1 + delay) * (need.weights - frozen + need.gradients)
@@ -122,6 +145,18 @@ def contributor_bytes(
     total = steps + need.activations + threads * (need.gradients + need.transient) + waiting
     # A host's estimate has the frozen weights and one microbatch already. Without LoRA they count twice, as released PNodes demand.
     return total - (frozen + need.activations // window + need.transient if updates and network.frozen else 0)
+
+
+def _int8_contributor_bytes(
+    network: Network, held: tuple[VNodeId, ...], *, rows: int, window: int, delay: int, updates: bool
+) -> int:
+    need = memory(network, held, rows=rows, window=window, training=True)
+    adapters = sum(network.vnodes[vnode].parameter_bytes for vnode in held if vnode not in network.frozen)
+    # A sum, the gradient that is being quantized, those that wait for their credit, and with a delay the weights and sum of another step.
+    own = (2 + 2 * delay) * adapters + window * adapters // 4 + WORKER_BYTES * (len(held) == len(network.vnodes))
+    if updates:
+        return own + need.activations - need.activations // window
+    return own + need.weights + need.gradients + need.activations + need.transient
 
 
 def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, momentum: float, delay: int = 0) -> int:
@@ -144,9 +179,14 @@ def forward_cost(info: VNodeInfo) -> int:
     return info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs)
 
 
-def training_passes(network: Network, vnode: VNodeId) -> float:
-    """Returns the cost of a VNode's forward and backward pass, in forward passes."""
-    return FROZEN_WORK if (network.vnodes[vnode].tied_to or vnode) in network.frozen else BACKWARD_WORK
+def training_passes(network: Network, vnode: VNodeId, recomputed: float = 1.0) -> float:
+    """Returns the cost of a VNode's forward and backward pass, in forward passes of torch. With an int8 base, ``recomputed`` is the share
+    of the kernel groups that do not keep their activations."""
+    frozen = (network.vnodes[vnode].tied_to or vnode) in network.frozen
+    passes = FROZEN_WORK if frozen else BACKWARD_WORK
+    if not network.int8_base:
+        return passes
+    return (passes + recomputed * RECOMPUTED_WORK) / (INT8_SPEEDUP if frozen else 1.0)
 
 
 def edge_bytes(network: Network, edge: int) -> int:

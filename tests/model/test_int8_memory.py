@@ -1,0 +1,60 @@
+"""Estimates for training on an int8 base, against sums by hand."""
+
+from __future__ import annotations
+
+import pytest
+
+from dcnr.model.analysis import analyse
+from dcnr.model.int8_memory import packed_bytes, recomputed_bytes
+from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.lora import INT8_BASE, LoRA
+from dcnr.model.memory import contributor_bytes, memory, training_passes
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.templates import llama
+
+TOKENS, DIM, HIDDEN = 100, 128, 512
+
+
+def model(layers=3, vocab=1000, tied=True):
+    written = analyse(llama(layers, DIM, 2, vocab=vocab, context=TOKENS, hidden=HIDDEN, tied=tied).definition())
+    return written, rewritten(written, [*TRAINING, LoRA(), INT8_BASE])
+
+
+def need(network, **options):
+    return memory(network, network.order, **{"rows": 1, "window": 1, "training": True, **options})
+
+
+@pytest.mark.parametrize("tied", [True, False])
+def test_the_frozen_weights_are_as_large_as_those_that_serve_and_logits_exist_for_a_chunk(tied):
+    written, network = model(tied=tied)
+    assert packed_bytes(network) == serving_bytes(rewritten(written, SERVING), "int8")[0]
+    assert packed_bytes(rewritten(written, [LoRA()])) == 0
+    assert packed_bytes(network) < need(network).weights < 3 * written.parameter_count
+    wider = model(vocab=2000, tied=tied)[1]
+    assert need(wider, rows=4).transient - need(network, rows=4).transient == 1000 * 128 * 6
+
+
+def test_a_layer_adds_two_checkpoints_and_no_workspace():
+    three, four = model(3)[1], model(4)[1]
+    assert need(four, rows=2).activations - need(three, rows=2).activations == 2 * 2 * TOKENS * DIM * 4
+    assert need(four).transient == need(three).transient
+    assert need(four, training=False).activations == need(three, training=False).activations
+    attention, feed_forward = (3 + 3) * DIM, 3 * DIM + 3 * HIDDEN
+    assert recomputed_bytes(four, rows=1) - recomputed_bytes(three, rows=1) == 4 * TOKENS * (attention + feed_forward)
+
+
+def test_threads_cost_a_contributor_no_memory_and_an_updater_has_the_base_once():
+    network = model()[1]
+    one, eight = (contributor_bytes(network, rows=1, threads=threads) for threads in (1, 8))
+    host = need(network)
+    assert one == eight
+    assert (
+        host.total + contributor_bytes(network, rows=1, threads=1, updates=True) == one + host.optimizer + host.snapshot
+    )
+
+
+def test_frozen_layers_take_less_time_than_in_float32_and_more_if_they_are_recomputed():
+    written, network = model()
+    layer = next(iter(network.adapters))
+    kept, recomputed = training_passes(network, layer, 0.0), training_passes(network, layer)
+    assert kept < recomputed < training_passes(rewritten(written, [LoRA()]), layer)
