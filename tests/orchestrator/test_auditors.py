@@ -22,6 +22,8 @@ from tests.orchestrator.test_trouble import new_effects
 
 PATIENCE_S = 60.0
 
+MODEL = analyse(mlp(4, [4], 4).definition())
+
 
 def node(operator: str = "", numeric_class: str = "one", *, reserved: bool = False) -> Any:
     return SimpleNamespace(
@@ -56,7 +58,7 @@ class Office:
     def find(self, excluded: Sequence[str] = ("audited",), session: str = "s", **named: Any) -> None:
         wanted = AuditorQuery(
             session=SessionId(session),
-            network=analyse(mlp(4, [4], 4).definition()),
+            network=MODEL,
             numeric_class="one",
             draw=Draw(interval=Sha256("interval"), secret="", next=""),
             excluded=[PeerId(peer) for peer in excluded],
@@ -174,7 +176,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         return False
 
     auditors = SimpleNamespace(is_proven=lambda peer: True, is_trusted=lambda peer: False, ask=ask)
-    context: Any = SimpleNamespace(auditors=auditors, id="s", microbatches=None)
+    context: Any = SimpleNamespace(auditors=auditors, id="s", microbatches=None, network=MODEL)
     spot = SimpleNamespace(peer="audited", numeric_class="one")
     audit: Any = SimpleNamespace(
         interval=SimpleNamespace(state=SimpleNamespace(placement={"vnode": spot})),
