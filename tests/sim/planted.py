@@ -384,8 +384,8 @@ PLANTED = (
     _bug(
         "memory of what a placement replaces counts twice",
         TICKETS,
-        "missing = host.reserved_bytes - self.free_bytes() - before",
-        "missing = host.reserved_bytes - self.free_bytes()",
+        "return host.reserved_bytes - self.free_bytes(host.packed, gone)",
+        "return host.reserved_bytes - self.free_bytes(host.packed)",
         "LiveAndCalm",
         occasion=o.host_dies_with_little_memory,
     ),

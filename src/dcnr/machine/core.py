@@ -154,6 +154,10 @@ class Member:
     memory_bytes: int
     threads: int
     gflops: float
+    int8_base: bool = True
+    """Whether the machine has the native kernels that train on an int8 base."""
+    same_class: bool = True
+    """Whether the machine's torch has the leader's numeric class, which all other sessions need."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

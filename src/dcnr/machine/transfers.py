@@ -105,6 +105,8 @@ class Kept(Event):
     id: int
     sha256: Sha256
     size_bytes: int
+    path: str = ""
+    """The object's file, if :class:`Obtain` has put it into the weight cache."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,10 +8,11 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
-from dcnr.ids import Incarnation, PeerId, SessionId
+from dcnr.ids import Incarnation, NetworkId, PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.membership.liveness import Colour, Pulse
 from dcnr.membership.reachability import is_direct, networks_of
+from dcnr.model.network import Network
 from dcnr.protocol import messages as m
 
 
@@ -68,6 +69,8 @@ class Node:
     """Memory in use for sessions of other orchestrators and for served models, from the PNode's newest heartbeat."""
     servings: tuple[m.ServingState, ...] = ()
     """The models that the PNode serves for inference, from its newest heartbeat."""
+    packed: tuple[m.PackedWeights, ...] = ()
+    """The packed int8 weights that are reserved on the PNode, from its newest heartbeat."""
     speeds: dict[str, float] = field(default_factory=dict)
     """Measured decode speed of a single request in tokens/s, by model and precision."""
     latency_s: float = 0.0
@@ -304,10 +307,19 @@ class Roster(dict[PeerId, Node]):
         for node in self.values():
             node.foreign_bytes += node.reserved.pop(session, 0)
 
-    def free_bytes(self, node: Node, session: SessionId | None) -> int:
-        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use."""
+    def free_bytes(self, node: Node, session: SessionId | None, network: Network | None = None) -> int:
+        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use. A ``network`` with an int8 base also
+        gets the packed weights that others have mapped, and the spare KV caches of replicas."""
         others = sum(size for owner, size in node.reserved.items() if owner != session)
+        if network is not None and network.int8_base:
+            others -= self.packed_bytes(node, network.id, session) + sum(each.spare_bytes for each in node.servings)
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
+
+    def packed_bytes(self, node: Node, network: NetworkId, user: str | None) -> int:
+        """Bytes of a model's packed weights that others than ``user`` have reserved on a PNode. It checks whether they are the same."""
+        return max(
+            (each.size_bytes for each in node.packed if each.network == network and each.user != user), default=0
+        )
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:

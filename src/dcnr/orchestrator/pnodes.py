@@ -246,7 +246,7 @@ class PNodes:
             self.effects.nodes.lost(peer)
         node.gone = True
         heard_at = node.pulse.heard_at
-        node.reserved, node.servings = {}, ()
+        node.reserved, node.servings, node.packed = {}, (), ()
         contributed = any(owner.strategy.computes(peer) for owner in self.sessions.owners.values())
         self.effects.emit("pnode_gone", None, {"peer": peer, "reason": reason, "contributed": contributed})
         for owner in self.sessions.oldest_first():
@@ -300,7 +300,7 @@ class PNodes:
             self.effects.nodes.measured(peer, message.lines)
             if self.own.peer in node.links:
                 node.latency_s = node.links[self.own.peer].round_trip_s
-        states, node.servings = _states(node), message.servings
+        states, node.servings, node.packed = _states(node), message.servings, message.packed
         before, node.foreign_bytes = node.foreign_bytes, sum(serving.reserved_bytes for serving in message.servings)
         for progress in message.progress:
             owner = self.sessions.owners.get(progress.session)

@@ -68,9 +68,12 @@ class ComputeQueue:
         return running
 
     def active(self, now: Instant) -> None:
-        """Notes that the running task uses the CPU. If none of its kind has finished yet, there is no basis for calling it too slow."""
+        """Notes that the running task uses the CPU. If none of its kind has finished yet, there is no basis for calling it too slow. Nor is
+        there with an int8 base, where one load packs all weights for a minute, and the others take no time."""
         running = next(iter(self._running.values()), None)
-        if running is not None and running.job.rank not in self._usual_s.get(running.host.session, {}):
+        if running is None:
+            return
+        if running.host.network.int8_base or running.job.rank not in self._usual_s.get(running.host.session, {}):
             running.excused_s = min(now - running.since, self._limits.worker_first_result_s)
 
     def skip(self, gap_s: float) -> None:

@@ -56,6 +56,7 @@ from dcnr.pnode.continuation import Continuation
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
+from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.handover import Handover
@@ -70,6 +71,8 @@ from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
 
+INT8_WITHDRAWN = "int8_withdrawn"
+"""Kind of the event after which the PNode must no longer announce that it trains on int8 weights."""
 _COMPLETE_EVERY = 20
 """Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""
 _FROM_ORCHESTRATORS = (
@@ -170,7 +173,7 @@ class PNodeMachine:
             out=self._out,
             flows=self._flows,
             fence=self._fence,
-            free_bytes=self._hosts.free_bytes,
+            memory=self._hosts,
             forbids=self._authority.forbids,
             identity=None
             if signing is None
@@ -192,6 +195,7 @@ class PNodeMachine:
         self._servings = LocalReplicas(
             peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted, self._weights.need
         )
+        self._hosts.replicas = self._servings
         self._home = HomeCollector(
             self._hosts, self._contributors, self._weights, self._links.orchestrators, limits, self._out
         )
@@ -374,9 +378,11 @@ class PNodeMachine:
         if self._servings.compute:
             usual_s *= self.limits.serving_slowdown
         missed = self._links.missed(self._now)
+        # A file that a replica shares with a training session counts as the session's.
+        reserving = {file: user for user, file in (self._servings.packed() | self._hosts.packed()).items()}
         message = m.Heartbeat(
             sequence=self._heartbeats,
-            memory_free_bytes=max(self._hosts.free_bytes() + self._contributors.reserved_bytes(), 0),
+            memory_free_bytes=max(self._hosts.free_bytes(without=self._hosts.contributing()), 0),
             progress=(
                 *(
                     m.Progress(
@@ -403,6 +409,7 @@ class PNodeMachine:
             restart=self._restart if self._now - self._restart_at < self.limits.red_most_s else (),
             inventory=self._home.take_inventory(),
             home_problem=self._home.problem,
+            packed=tuple(file.report(user) for file, user in reserving.items()),
         )
         for peer in dict.fromkeys(self._links.orchestrators()):
             self._out.append(Send(peer=peer, message=message))
@@ -425,6 +432,13 @@ class PNodeMachine:
                 host.link_up(event.peer)
 
     def _returned(self, event: Computed | ComputeFailed) -> None:
+        if (
+            isinstance(event, ComputeFailed)
+            and event.reason.startswith(NO_KERNELS)
+            and not self._processes.int8_failure
+        ):
+            self._processes.int8_failure = event.reason
+            self._out.append(Emit(kind=INT8_WITHDRAWN, data={"reason": event.reason}))
         if self._processes.owns(event.task):
             self._processes.returned(event)
             return

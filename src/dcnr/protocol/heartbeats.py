@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import Epoch, LogIndex, PeerId, SessionId, Sha256
+from dcnr.ids import Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
 from dcnr.protocol.base import Message, Signed
 
 
@@ -53,6 +53,18 @@ class ServingState(Message):
     """Longest sequence for which the replica has memory, in tokens; 0 = the model's declared input length."""
     name: str = ""
     """Display name of the model."""
+    spare_bytes: int = 0
+    """The part of ``reserved_bytes`` that the replica gives up if training on an int8 base needs it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PackedWeights(Message):
+    """Packed int8 weights of a model that are reserved on a PNode, so that further users of them need no memory for them."""
+
+    user: str
+    """The session or replica whose reservation includes the weights."""
+    network: NetworkId
+    size_bytes: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,3 +147,4 @@ class Heartbeat(Message):
     """Unused files in the PNode's home (at most one entry): sent on a new link, after a change, and every ``home_report_s``."""
     home_problem: str = ""
     """Why the PNode cannot write to its home."""
+    packed: tuple[PackedWeights, ...] = ()

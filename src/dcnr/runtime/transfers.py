@@ -148,12 +148,13 @@ class Transfers:
         find = home.weights.verified if effect.cached else partial(self._read_local, session)
         keep = home.weights.keep if effect.cached else partial(home.keep_snapshot, session)
         # In the thread that also deletes objects, so that one that is found here stays.
-        if await self._in_order(find, effect.sha256) is None:
+        if (kept := await self._in_order(find, effect.sha256)) is None:
             data = await self._get(effect)
             if not effect.cached and 0 < effect.size_bytes < len(data):  # An audited contributor has named the size.
                 raise CorruptObject(f"object {effect.sha256[:12]} has {len(data)} bytes, expected {effect.size_bytes}")
-            await self._in_order(keep, effect.sha256, data)
-        return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+            kept = await self._in_order(keep, effect.sha256, data)
+        path = kept if isinstance(kept, str) else ""
+        return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes, path=path)
 
     async def _piece(self, effect: GetPiece) -> Event:
         assert self._get_piece is not None

@@ -108,6 +108,7 @@ NOTICES: Mapping[str, Notice] = {
     "pnode_registered": Notice(INFO, "PNode {peer} has joined, with {gflops} GFLOP/s", "host memory_bytes class"),
     "pnode_gone": Notice(WARNING, "PNode {peer} is gone: {reason}", "contributed"),
     "worker_restarted": Notice(WARNING, "PNode {peer} restarts its worker: {reason}", followed=True),
+    "int8_withdrawn": Notice(WARNING, "this PNode takes no more sessions with an int8 base: {reason}"),
     "pnode_back": Notice(INFO, "PNode {peer} is back"),
     "leaving": Notice(INFO, "PNode {peer} hands over its work, and takes nothing new"),
     "of_use_again": Notice(INFO, "PNode {peer} takes work again"),

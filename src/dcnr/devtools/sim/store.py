@@ -436,7 +436,7 @@ class DataService:
                 process.weights[effect.sha256] = outcome
             else:
                 process.snapshots[key] = outcome
-            return e.Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+            return e.Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes, path=effect.sha256)
 
         in_session = process.snapshots.get(key) or process.guarded.get(key)
         if (kept := process.weights.get(effect.sha256) if effect.cached else in_session) is not None:

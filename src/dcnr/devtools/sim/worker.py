@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -59,6 +59,8 @@ class Executor:
         self._all_honest = all_honest
         self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
         self._not_finite = not_finite
+        self.weight_cache: Mapping[Sha256, bytes] = {}
+        """The objects of the process's weight cache, whose hashes are their paths here."""
         self._valid_targets: dict[tuple[int, VNodeId], int] = {}
 
     def _oracle_by(self, recipe: Recipe) -> Oracle:
@@ -115,13 +117,16 @@ class Executor:
         info = oracle.network.vnodes[task.vnode]
         if not info.parameters:
             raise KernelError(f"{task.vnode} has no state to load")
-        if task.vnode in oracle.network.frozen and (task.source is None or task.hashes):
+        path = dict(task.files).get(task.vnode)
+        if task.vnode in oracle.network.frozen and ((task.source is None and path is None) or task.hashes):
             raise Violation("Frozen", f"{task.vnode} is hashed, or is not loaded from its release")
-        if task.source is None:
+        if task.source is None and path is None:
             state = State(vnode=task.vnode, weights=oracle.kernels.initial(task.vnode), version=0, oracle=oracle)
         else:
             try:
-                value = json.loads(self._table.get(task.source))
+                value = json.loads(
+                    self._table.get(task.source) if task.source else self.weight_cache[Sha256(path or "")]
+                )
                 state = State(vnode=task.vnode, weights=value["weights"], version=value["version"], oracle=oracle)
                 state.earlier = value.get("earlier", "")
             except (ValueError, KeyError, TypeError) as error:

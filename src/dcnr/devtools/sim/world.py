@@ -70,6 +70,7 @@ class World(Driver):
             process.executor = MisbehavingExecutor(process.table, self.oracles, process.misbehave)
         else:
             process.executor = Executor(process.table, self.oracles, self.not_finite, all_honest=not self.has_liars)
+        process.executor.weight_cache = process.weights
         process.model = ModelExecutor(
             process.table,
             self.oracles,

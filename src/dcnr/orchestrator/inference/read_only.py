@@ -123,7 +123,9 @@ class ReadOnlyPlacement(ABC):
         problem = replace(self._problem(), network=self.network, training=False, only=self._vnodes, rows=self.rows)
         if session is not None and locations is not None:
             session.yielding[self.id] = self.lose
-            free = (replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None)) for c in problem.candidates)
+            free = (
+                replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None, self.network)) for c in problem.candidates
+            )
             problem = replace(problem, candidates=tuple(free))
         if operator:
             trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
@@ -158,7 +160,11 @@ class ReadOnlyPlacement(ABC):
         if source.session is None:
             node_types = required((source.written, source.network), record.catalogue, record.node_types)
             return self.registry.planner.problem(
-                source.network, record, node_types, lambda _, node: nodes.free_bytes(node, None), last_resort=False
+                source.network,
+                record,
+                node_types,
+                lambda _, node: nodes.free_bytes(node, None, self.network),
+                last_resort=False,
             )
         problem = source.session.placing.problem()
         if source.session.state.data_parallel:
@@ -172,7 +178,7 @@ class ReadOnlyPlacement(ABC):
         for peer in set(locations.values()):
             vnodes = [vnode for vnode, host in locations.items() if host == peer]
             needed = memory(self.network, vnodes, rows=self.rows, window=window, training=False)
-            if needed.total > nodes.free_bytes(nodes[peer], None):
+            if needed.total > nodes.free_bytes(nodes[peer], None, self.network):
                 return False
         return True
 

@@ -6,10 +6,11 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.ids import PeerId
+from dcnr.ids import NetworkId, PeerId
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
+from dcnr.model.lora import INT8
 from dcnr.model.memory import mb
 from dcnr.model.weight_formats import FALLBACK_FORMAT, PAGED_KV_CACHE, WeightFormat
 from dcnr.orchestrator.community.rules import trusts
@@ -44,6 +45,13 @@ class ReplicaNeeds:
     format: WeightFormat
     node_types: frozenset[str]
     memory: InferenceMemory
+    network: NetworkId
+
+    def free_on(self, node: Node, effects: Effects) -> int:
+        """The memory that a PNode has for the replica, including packed weights that it would share with training."""
+        shares = self.format.name == INT8 and not self.lora
+        mapped = effects.nodes.packed_bytes(node, self.network, self.serving) if shares else 0
+        return effects.nodes.free_bytes(node, None) + mapped
 
     def longest_on(self, node: Node) -> int:
         """The context length that a PNode's version allows: older ones only serve the model's declared input length."""
@@ -54,7 +62,7 @@ class ReplicaNeeds:
         for state in node.servings:
             if state.serving == self.serving and state.state in ("loading", "ready"):
                 return min(state.context or self.memory.declared, self.memory.longest)
-        return min(self.longest_on(node), self.memory.context(effects.nodes.free_bytes(node, None)))
+        return min(self.longest_on(node), self.memory.context(self.free_on(node, effects)))
 
     def context_class(self, context: int) -> int:
         """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
@@ -134,7 +142,7 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
     if any(state.serving == need.serving and state.state == "ending" for state in node.servings):
         return "finishing its last requests of this model before it begins again"
     held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
-    free = effects.nodes.free_bytes(node, None) + held
+    free = need.free_on(node, effects) + held
     size_bytes = need.size_bytes + need.older_extra_bytes * (PAGED_KV_CACHE not in node.capabilities.features)
     if free < size_bytes:
         return f"less memory than the {mb(size_bytes)} that the model needs for inference"

@@ -90,6 +90,7 @@ class ModelVersion:
             flops=2 * network.parameter_count,
             node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
+            network=network.id,
         )
 
     @cached_property

@@ -172,7 +172,7 @@ class Placing:
 
         def free_bytes(peer: PeerId, node: Node) -> int:
             room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
-            return min(session.effects.nodes.free_bytes(node, session.id), room)
+            return min(session.effects.nodes.free_bytes(node, session.id, session.network), room)
 
         problem = self._planner.problem(
             session.network,

@@ -26,6 +26,7 @@ from dcnr.pnode.data_parallel.group import GroupPartition
 from dcnr.pnode.data_parallel.local_step import LocalStep, SumSigner
 from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.jobs import Ids
+from dcnr.pnode.packed_files import PackedFile, packed_base
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 from dcnr.session.record import Record
@@ -51,6 +52,7 @@ class ContributorSession:
         flows: Flows,
         now: Callable[[], Instant],
         identity: SumSigner | None,
+        spare_bytes: Callable[[], int],
     ) -> None:
         """Parses a contributor's ticket. Raises ``DCNRError``, ``ValueError``, ``KeyError`` or ``TypeError`` if it cannot be used."""
         self.ticket = ticket
@@ -60,6 +62,8 @@ class ContributorSession:
         one, two = (contributor_bytes(self.network, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one
         """Bytes of memory that the contributor needs: (with one thread, for each further thread)."""
+        self._packed = packed_base(self.network, ticket.frozen)
+        self._spare_bytes = spare_bytes
         self._threads = 1
         self._cut: GroupPartition | None = None
         self.refusal = ""
@@ -116,14 +120,27 @@ class ContributorSession:
         # The ticket of an updater includes one thread.
         return (0 if self.updates else one) + (self.threads - 1) * more
 
-    def fit(self, free_bytes: int) -> int:
-        """Partitions the model over the group, or uses as many threads as fit in memory. Returns the missing bytes; <= 0 if it fits."""
+    @property
+    def packed(self) -> PackedFile | None:
+        """The file of packed weights that :attr:`reserved_bytes` includes."""
+        return self._packed if self.cut is None and not self.updates else None
+
+    def open_passes(self) -> int:
+        """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
+        if not self.network.int8_base:
+            return 0
+        return 1 if self.cut is None else 2 * self.cut.window  # The leader may have the first and the last segment.
+
+    def spare_bytes(self) -> int:
+        return self._spare_bytes() if self.network.int8_base else 0
+
+    def fit(self, free_bytes: int) -> None:
+        """Partitions the model over the group, or uses as many threads as fit in memory. With an int8 base, all compute one microbatch."""
         if self.process is None:
             self._cut = self._processes.group.cut(self.network, self.record.recipe, free_bytes, updates=False)
-        missing = self.reserved_bytes - free_bytes
-        if self.cut is None:
-            self._threads += min(max(-missing // max(self._bytes[1], 1), 0), self._processes.threads - 1)
-        return missing
+        if self.cut is None and not self.network.int8_base:
+            more = (free_bytes - self.reserved_bytes) // max(self._bytes[1], 1)
+            self._threads += min(max(more, 0), self._processes.threads - 1)
 
     # --- messages -------------------------------------------------------------------------------------------
 

@@ -42,20 +42,22 @@ class MachineGroup:
 
         ``None`` = no group, or no fit. ``free_bytes`` is the leader's free memory. ``updates``: include the optimizer state.
         """
-        if not self.members:
+        members = [each for each in self.members if (each.int8_base if network.int8_base else each.same_class)]
+        if not members:
             return None
-        lent = (Capacity(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
+        lent = (Capacity(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in members)
         rooms = [replace(self._own, memory_bytes=free_bytes), *lent]
         need = partial(_needed_bytes, network, recipe, updates)
+        lanes = len(rooms) if network.int8_base else sum(room.threads for room in rooms)
         # Each boundary between machines delays a microbatch, so allow one more in flight for each.
-        window, most = 0, min(sum(room.threads for room in rooms) + len(self.members), recipe.microbatches)
+        window, most = 0, min(lanes + len(members), recipe.microbatches)
         while window < most:
             middle = (window + most + 1) // 2
             window, most = (middle, most) if cut(network, rooms, partial(need, middle)) else (window, middle - 1)
         parts = cut(network, rooms, partial(need, window), balanced=True) if window else None
         if parts is None:
             return None
-        addresses = ("", *(member.address for member in self.members))
+        addresses = ("", *(member.address for member in members))
         shares = tuple(
             Share(address=address, vnodes=vnodes, threads=room.threads)
             for address, vnodes, room in zip(addresses, parts, rooms, strict=True)

@@ -28,6 +28,8 @@ class StepListener(Protocol):
 
     def advance(self, *, report: bool = False) -> None: ...
 
+    def spare_bytes(self) -> int: ...
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SumSigner:
@@ -211,6 +213,7 @@ class LocalStep:
             gpu=work.gpu,
             gpu_failure=process.gpu_failure or work.gpu_failure,
             threads=threads,
+            spare_bytes=self._listener.spare_bytes(),
         )
         process.run(task).ask(finished)
 

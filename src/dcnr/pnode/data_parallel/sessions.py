@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Protocol
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
@@ -17,8 +18,19 @@ from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.fence import Fence
 from dcnr.pnode.jobs import Ids
+from dcnr.pnode.packed_files import PackedFile, Replicas
 from dcnr.protocol import messages as m
 from dcnr.session.shards import exchanged_bytes, trained_values
+
+
+class SharedMemory(Protocol):
+    """The accounts of the PNode's memory, which :class:`~dcnr.pnode.hosting.tickets.Hosts` keeps."""
+
+    replicas: Replicas
+
+    def free_bytes(self, packed: PackedFile | None = None) -> int: ...
+
+    def spare_bytes(self) -> int: ...
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -31,8 +43,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
     out: list[Effect]
     flows: Flows
     fence: Fence
-    free_bytes: Callable[[], int]
-    """Returns the unreserved memory."""
+    memory: SharedMemory
     forbids: Callable[[NetworkId, DatasetId], str]
     """Returns why the charter forbids a session, or ''."""
     identity: SumSigner | None
@@ -64,11 +75,14 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
                 flows=Flows(beside=self.flows),
                 now=lambda: self.now,
                 identity=self.identity,
+                spare_bytes=self.memory.spare_bytes,
             )
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the ticket cannot be used: {error}"
         else:
-            missing = max(contributor.fit(self.free_bytes()), 0)
+            contributor.fit(self.memory.free_bytes())
+            wanted = contributor.reserved_bytes - self.memory.free_bytes(contributor.packed)
+            missing = max(wanted - contributor.network.int8_base * self.memory.replicas.spare_bytes(), 0)
             reason = "" if contributor.updates else away
             reason = reason or self.forbids(contributor.record.network, contributor.record.dataset)
             if not reason and not contributor.updates:
@@ -90,6 +104,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             )
             self.out.append(Send(peer=ticket.owner, message=refusal))
             return
+        self.memory.replicas.shrink(wanted)
         self[session] = contributor
         contributor.renew(ticket)
 
@@ -121,14 +136,11 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             del self[message.session]
             contributor.end()
 
-    def make_room(self) -> int:
-        """Ends the contributions that reserve memory, because other work needs it. Returns the number of freed bytes."""
-        freed = 0
+    def make_room(self) -> None:
+        """Ends the contributions that reserve memory, because other work needs it."""
         for contributor in self.values():
             if not contributor.refusal and contributor.reserved_bytes:
-                freed += contributor.reserved_bytes
                 contributor.end("this machine needs its memory for something else")
-        return freed
 
     def process_changed(self, process: ModelProcess) -> None:
         if (contributor := self.get(process.session)) is not None:
@@ -142,9 +154,6 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         for contributor in self.values():
             if contributor.ticket.owner == peer and not contributor.refusal:
                 contributor.renew(contributor.ticket)
-
-    def reserved_bytes(self) -> int:
-        return sum(contributor.reserved_bytes for contributor in self.values() if not contributor.refusal)
 
     def progress(self) -> Iterator[m.Progress]:
         """Yields a heartbeat entry for each contributor, so that an owner that does not know of it can withdraw the session."""

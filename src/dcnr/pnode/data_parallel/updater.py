@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from dcnr.errors import Refused
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.machine import HUNG, Admit, Delete, Handle, Obtain
+from dcnr.machine import HUNG, Admit, Delete, Handle, Kept, Obtain
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
@@ -19,7 +19,7 @@ from dcnr.pnode.data_parallel.group import GroupPartition
 from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.host import Host
-from dcnr.pnode.hosting.loading import StateLoader
+from dcnr.pnode.hosting.loading import Files, StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
@@ -35,10 +35,10 @@ class UpdaterStateLoader(StateLoader):
         self._missing = set(host.states)
         self._open = open
 
-    def kept(self, id: int, sha256: Sha256, size_bytes: int) -> None:
-        self._arrived(self._downloads.pop(id))
+    def kept(self, event: Kept) -> None:
+        self._arrived(self._downloads.pop(event.id))
 
-    async def _create(self, vnode: VNodeId, source: Handle | None) -> None:
+    async def _create(self, vnode: VNodeId, source: Handle | None, files: Files = ()) -> None:
         self._arrived(vnode)
 
     def _arrived(self, vnode: VNodeId) -> None:
@@ -99,11 +99,14 @@ class UpdaterHost(Host):
         rows, delay = self.tickets.rows, self.recipe.delay
         return super().needed_bytes() + contributor_bytes(self.network, rows=rows, threads=1, delay=delay, updates=True)
 
+    def open_passes(self) -> int:
+        return 0  # Its contributor computes the microbatches.
+
     def fit(self, available_bytes: int) -> None:
         """Partitions the model over this PNode's group, if there is one and the model fits on it."""
         self._cut = self.processes.group.cut(self.network, self.recipe, available_bytes, updates=True)
         if self._cut is not None:
-            self.reserved_bytes = self._cut.own_bytes
+            self.reserved_bytes, self.packed = self._cut.own_bytes, None
 
     def begin(self) -> None:
         super().begin()

@@ -13,12 +13,13 @@ from typing import Any, Protocol
 from dcnr.flow import Asked
 from dcnr.ids import SessionId
 from dcnr.machine import HUNG, Compute, Computed, ComputeFailed, Effect, Member, Release
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
 from dcnr.pnode.jobs import Ids
 
-WORKER, PORTABLE_WORKER = 1, 2
-"""Indexes, in ``Compute`` effects, of the workers for the PNode's ``contributing_class`` and ``portable_class``. One runs at a time."""
+WORKER, PORTABLE_WORKER, INT8_WORKER = 1, 2, 3
+"""Indexes, in ``Compute`` effects, of the workers for the PNode's ``contributing_class`` and ``portable_class``, and for an int8 base. One runs at a time."""
 Restarted = Callable[[SessionId, str], None]
 """Callback for the restart of a worker process, with the session ('' = none) and the reason."""
 
@@ -122,6 +123,8 @@ class ModelProcessManager:
         self._portable_class = portable_class
         self._gpu_failure: dict[SessionId, str] = {}
         """Why the GPU has failed in the newest session in which it has. That outlasts the worker process."""
+        self.int8_failure = ""
+        """Why the native kernels cannot train here, once a task has shown that. The PNode then takes no such work until it restarts."""
         self._worker = WORKER
         """The worker that got the newest task."""
         self.group = group
@@ -163,6 +166,8 @@ class ModelProcessManager:
 
     def worker_of(self, numeric_class: str) -> int:
         """Returns the worker that computes in the numeric class that a ticket names."""
+        if numeric_class == INT8_CLASS:
+            return INT8_WORKER
         return PORTABLE_WORKER if numeric_class and numeric_class == self._portable_class else WORKER
 
     def end(self, reason: str = "") -> None:

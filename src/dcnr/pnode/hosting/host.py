@@ -14,6 +14,7 @@ from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
+from dcnr.pnode.packed_files import packed_base
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
 from dcnr.session.memory import hosted_bytes
@@ -32,6 +33,8 @@ class Host(Assignment):
         super().__post_init__()
         self.accepted = self.fence_written = self.dropped = False
         self.reserved_bytes = self.tasks_done = self.last_turn = 0
+        self.packed = packed_base(self.network, (state.ref for state in self.states.values()))
+        """The file of packed weights that ``reserved_bytes`` includes."""
         self.receipts = Receipts(self, self.sign if self.tickets.receipts else None)
         self.outbox = Outbox(self)
 
@@ -40,6 +43,10 @@ class Host(Assignment):
         tickets = self.tickets
         vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
         return hosted_bytes(self.network, self.recipe, vnodes, tickets.rows, tickets.window, training=not self.serving)
+
+    def open_passes(self) -> int:
+        """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
+        return self.tickets.window * len(self.segments) if self.network.int8_base and not self.serving else 0
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and
@@ -150,6 +157,8 @@ class Host(Assignment):
         match event:
             case Downloaded():
                 part.downloaded(event.id, event.handle, event.local)
+            case Kept() if part is self.loading:
+                part.kept(event)
             case Kept():
                 part.kept(event.id, event.sha256, event.size_bytes)
             case Uploaded():

@@ -6,12 +6,14 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Download, Handle, ObjectTransfer, Release
+from dcnr.machine import Download, Handle, Kept, ObjectTransfer, Obtain, Release
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
+
+Files = tuple[tuple[VNodeId, str], ...]
 
 
 class StateLoader:
@@ -27,6 +29,9 @@ class StateLoader:
         self._downloads: dict[int, VNodeId] = {}
         self._unread: set[VNodeId] = set()
         self._sources: dict[VNodeId, Handle] = {}
+        self._mapped = [vnode for vnode in host.states if host.network.int8_base and vnode in host.network.frozen]
+        """The frozen VNodes of an int8 base. Their objects are never read whole: they are packed together, from the weight cache."""
+        self._files: dict[VNodeId, str] = {}
         self._local = 0
         """Number of VNode states that were found on this machine's disk instead of downloaded, for the report to the owner."""
 
@@ -45,7 +50,11 @@ class StateLoader:
         host, ref = self._host, self._host.states[vnode].ref
         download = host.ids.next()
         self._downloads[download] = vnode
-        effect = self._download_effect(
+        mapped = vnode in self._mapped
+        of_release = (
+            host.from_release and not ref.holder and (not host.tickets.base_step or not host.network.uses(vnode))
+        )
+        effect = (Obtain if mapped else self._download_effect)(
             id=download,
             peer=ref.holder[0].peer if ref.holder else host.owner,
             session=host.stored_in,
@@ -53,9 +62,7 @@ class StateLoader:
             size_bytes=ref.size_bytes,
             token=ref.token,
             address=",".join(ref.holder[0].addresses) if ref.holder else "",
-            cached=host.from_release
-            and not ref.holder
-            and (not host.tickets.base_step or not host.network.uses(vnode)),
+            cached=mapped or of_release,
         )
         host.out.append(effect)
 
@@ -67,6 +74,13 @@ class StateLoader:
         self._local += local
         self._sources[vnode] = handle
         self._host.flows.start(self._create(vnode, handle))
+
+    def kept(self, event: Kept) -> None:
+        self._files[self._downloads.pop(event.id)] = event.path
+        if len(self._files) == len(self._mapped):
+            files = tuple((vnode, self._files[vnode]) for vnode in self._mapped)
+            for vnode in self._mapped:
+                self._host.flows.start(self._create(vnode, None, files))
 
     def transfer_failed(self, id: int, reason: str) -> None:
         """Retries the download from the next replica holder, or reports the failure."""
@@ -89,7 +103,7 @@ class StateLoader:
         for vnode in sorted(missing):
             self._download(vnode)
 
-    async def _create(self, vnode: VNodeId, source: Handle | None) -> None:
+    async def _create(self, vnode: VNodeId, source: Handle | None, files: Files = ()) -> None:
         host, state = self._host, self._host.states[vnode]
         base_step, constant, frozen = host.tickets.base_step, not host.network.uses(vnode), vnode in host.network.frozen
         result: tasks.Loaded = await host.compute(
@@ -106,6 +120,8 @@ class StateLoader:
                 # A state that is never updated may be that of another session, whatever the step.
                 begin=source is not None and (base_step == 0 or constant),
                 hashes=constant and not frozen and self._receipts.wanted,
+                written=host.written,
+                files=files,
             ),
         )
         if source is not None:

@@ -12,11 +12,13 @@ from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId,
 from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import for_serving
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
+from dcnr.pnode.data_parallel.contributor import ContributorSession
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.data_parallel.tasks import shared
 from dcnr.pnode.data_parallel.updater import UpdaterHost
@@ -27,6 +29,7 @@ from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
+from dcnr.pnode.packed_files import PackedFile, Replicas, shared_bytes
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
@@ -37,6 +40,8 @@ from dcnr.session.release import release_in
 
 class Hosts(dict[SessionId, Host]):
     """This PNode's hosts, by session. It creates and drops them, and accounts for their memory. Effects are appended to ``out``."""
+
+    replicas: Replicas
 
     def __init__(
         self,
@@ -74,7 +79,7 @@ class Hosts(dict[SessionId, Host]):
         self._links = links
         self._fence = fence
         self._authority = authority
-        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
+        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], tuple[Network, Network]] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
@@ -100,10 +105,31 @@ class Hosts(dict[SessionId, Host]):
         """Postpones the expiry of temporary hosts and audit files by ``gap_s`` seconds, for which this process was suspended."""
         self.expiry = {session: Instant(at + gap_s) for session, at in self.expiry.items()}
 
-    def free_bytes(self) -> int:
-        hosted = sum(host.reserved_bytes for host in (*self.values(), *self.retired))
-        contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
-        return self.memory_bytes - self.serving_bytes - contributing - hosted
+    # --- memory ---------------------------------------------------------------------------------------------
+
+    def free_bytes(self, packed: PackedFile | None = None, without: Collection[object] = ()) -> int:
+        """Returns the unreserved memory, ``without`` some hosts and contributors. If ``packed`` is mapped here already, it counts as free."""
+        users = [user for user in self._users() if user not in without]
+        shared = shared_bytes((packed, *self.replicas.packed().values(), *(user.packed for user in users)))
+        return self.memory_bytes - self.serving_bytes - sum(user.reserved_bytes for user in users) + shared
+
+    def _users(self) -> list[Host | ContributorSession]:
+        return [*self.values(), *self.retired, *self.contributing()]
+
+    def contributing(self) -> list[ContributorSession]:
+        return [each for each in (self.contributors or {}).values() if not each.refusal]
+
+    def spare_bytes(self) -> int:
+        """Returns the share of the unreserved memory in which one forward pass on an int8 base may keep its activations.
+
+        It is asked anew for each microbatch, so later work takes the memory back. The PNode's own process stays within the limit too.
+        """
+        passes = sum(user.open_passes() for user in self._users())
+        return max(self.free_bytes() - self._limits.pnode_overhead_bytes, 0) // max(passes, 1)
+
+    def packed(self) -> dict[str, PackedFile]:
+        """Returns the files of packed weights that training sessions have reserved, by session."""
+        return {session: host.packed for session, host in self.items() if host.packed and not host.temporary}
 
     # --- the worker process of a data-parallel session ------------------------------------------------------
 
@@ -183,11 +209,16 @@ class Hosts(dict[SessionId, Host]):
         record = Record.from_bytes(tickets.record)
         if reason := self._authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
+        written, network = self._network(tickets, record)
+        if network.int8_base and self._processes.int8_failure:
+            raise Refused(self._processes.int8_failure)
         # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
         kind = partial(UpdaterHost, processes=self._processes) if tickets.contributed else PipelineHost
         host: Host = kind(
             tickets=tickets,
-            network=self._network(tickets, record),
+            network=network,
+            written=written,
+            spare_bytes=self.spare_bytes,
             recipe=record.recipe,
             me=self._peer,
             incarnation=self._incarnation,
@@ -195,7 +226,7 @@ class Hosts(dict[SessionId, Host]):
             limits=self._limits,
             out=self._out,
             sign=self._sign,
-            numeric_class=self._capabilities.numeric_class,
+            numeric_class=INT8_CLASS if network.int8_base else self._capabilities.numeric_class,
             order=None if tickets.serving else record.order,
             from_release=bool(release_in(record.init)),
             flows=Flows(beside=self._flows),
@@ -203,8 +234,8 @@ class Hosts(dict[SessionId, Host]):
         host.reserved_bytes = host.needed_bytes()
         return host
 
-    def _network(self, tickets: m.Tickets, record: Record) -> Network:
-        """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
+    def _network(self, tickets: m.Tickets, record: Record) -> tuple[Network, Network]:
+        """Returns the analyzed model of a ticket, as written and as computed. Models are cached while they are hosted."""
         # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
         rewrites = for_serving(record.rewrites) if outputs else record.rewrites
@@ -215,24 +246,31 @@ class Hosts(dict[SessionId, Host]):
         if written.id != tickets.network:
             raise ValueError("the definition does not match the model's id")
         network = record.computed(written, rewrites)
-        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v for h in self.values())}
-        self._networks[form] = network
-        return network
+        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v[1] for h in self.values())}
+        self._networks[form] = written, network
+        return written, network
 
     def _make_room(self, host: Host) -> int:
-        """Evicts audits and contributions if the host needs their memory. Returns the number of bytes that are still missing."""
+        """Evicts audits and contributions if the host needs their memory, and with an int8 base shrinks the KV caches of replicas. Returns
+        the number of bytes that are still missing."""
         # The host is accepted only when its predecessors have released their memory.
-        before = sum(h.reserved_bytes for h in self.retired if _frees_memory_for(h) == host.session)
-        contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
-        host.fit(self.free_bytes() + before + contributing)
-        missing = host.reserved_bytes - self.free_bytes() - before
+        gone = [h for h in self.retired if _frees_memory_for(h) == host.session]
+        host.fit(self.free_bytes(without=(*gone, *self.contributing())))
+        spare = self.replicas.spare_bytes() if host.network.int8_base else 0
+
+        def missing() -> int:
+            return host.reserved_bytes - self.free_bytes(host.packed, gone)
+
         for audit in [h for h in self.values() if h.auditing and not host.auditing]:
-            if missing > 0:
-                missing -= audit.reserved_bytes
+            if missing() > spare:
+                gone.append(audit)
                 self.drop(audit)
-        if missing > 0 and self.contributors is not None:
-            missing -= self.contributors.make_room()
-        return max(missing, 0)
+        if missing() > spare and self.contributors is not None:
+            self.contributors.make_room()
+        if missing() > spare:
+            return missing() - spare
+        self.replicas.shrink(missing())
+        return 0
 
     def _accept_ready(self) -> None:
         """Accept hosts whose fence is written and whose predecessors' tasks have ended."""

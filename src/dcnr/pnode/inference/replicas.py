@@ -11,8 +11,9 @@ from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import max_context, memory
+from dcnr.model.inference_memory import InferenceMemory, max_context, memory
 from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.lora import INT8
 from dcnr.model.memory import mb
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
@@ -20,6 +21,7 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import LinkManager
+from dcnr.pnode.packed_files import PackedFile, shared_bytes
 from dcnr.pnode.weight_cache import Need
 from dcnr.protocol import messages as m
 
@@ -34,6 +36,11 @@ class _LocalReplica:
     reserved_bytes: int
     cache_bytes: int
     parser_bytes: int = 0
+    needs: InferenceMemory | None = None
+    packed: PackedFile | None = None
+    """The file of packed weights that ``reserved_bytes`` includes, if training could map it too."""
+    shrinking: bool = False
+    """Whether the serving process finishes its requests, to start again with a smaller KV cache."""
     context: int = 0
     """Longest sequence for which the replica has memory, in tokens."""
     status: Served
@@ -57,6 +64,19 @@ class _LocalReplica:
     @property
     def failed(self) -> bool:
         return self.status.state == "failed"
+
+    @property
+    def state(self) -> str:
+        if self.failed:
+            return self.status.state
+        return "ending" if self.ending else "loading" if self.shrinking else self.status.state
+
+    @property
+    def spare_bytes(self) -> int:
+        """The reserved memory that the replica can do without. The stages of a split one must keep equal caches."""
+        if self.needs is None or self.failed or self.ending or self.message.parts:
+            return 0
+        return self.reserved_bytes - self.needs.fixed - self.needs.least
 
 
 class LocalReplicas:
@@ -96,11 +116,35 @@ class LocalReplicas:
                 peers.add(hosts[(hosts.index(self._peer) + 1) % len(hosts)])
         return peers
 
+    def packed(self) -> dict[str, PackedFile]:
+        """The files of packed int8 weights that replicas have reserved, by replica."""
+        return {
+            serving: model.packed for serving, model in self._models.items() if model.packed and model.reserved_bytes
+        }
+
+    def spare_bytes(self) -> int:
+        return sum(model.spare_bytes for model in self._models.values())
+
+    def shrink(self, missing_bytes: int) -> None:
+        """Frees ``missing_bytes``, at most :meth:`spare_bytes`, by restarting replicas with smaller KV caches."""
+        for serving, model in self._models.items():
+            if missing_bytes <= 0 or not model.spare_bytes:
+                continue
+            before = model.reserved_bytes
+            self._reserve(model, before - min(missing_bytes, model.spare_bytes))
+            missing_bytes -= before - model.reserved_bytes
+            if model.started and not model.shrinking:
+                model.shrinking = True
+                self._out.append(StopServing(serving=serving, patience_s=self._limits.response_finish_s))
+            self._announce()
+
     def states(self) -> tuple[m.ServingState, ...]:
+        """Returns the replicas' states for orchestrators. Weights that a training session here has reserved are not counted again."""
+        trained = set(self._hosts.packed().values())
         return tuple(
             m.ServingState(
                 serving=serving,
-                state="ending" if model.ending and not model.failed else model.status.state,
+                state=model.state,
                 progress=model.status.progress,
                 reason=model.ending or model.status.reason,
                 serving_class=model.status.serving_class,
@@ -108,7 +152,8 @@ class LocalReplicas:
                 open=model.status.open,
                 waiting=model.status.waiting,
                 slots=model.status.slots,
-                reserved_bytes=model.reserved_bytes,
+                reserved_bytes=max(model.reserved_bytes - shared_bytes((model.packed, *trained)), 0),
+                spare_bytes=model.spare_bytes,
                 context=model.context,
                 name=model.message.name,
             )
@@ -162,28 +207,43 @@ class LocalReplicas:
             reason = f"the definition cannot be used: {error}"
         if not reason:
             longest = min(message.context or declared_length(network.definition), max_context(network))
-            needs = memory(network, message.precision, limits, own, message.positions, longest)
-            least, free = needs.fixed + needs.least, self._hosts.free_bytes()
-            if least > free and self._hosts.contributors is not None:
-                free += self._hosts.contributors.make_room()
-            if least > free:
+            needs = model.needs = memory(network, message.precision, limits, own, message.positions, longest)
+            if message.precision == INT8 and not message.parts:
+                objects, size_bytes = (
+                    frozenset(ref.sha256 for ref in message.states),
+                    needs.fixed - limits.serving_overhead_bytes,
+                )
+                model.packed = PackedFile(network=network.id, objects=objects, size_bytes=size_bytes)
+            least = needs.fixed + needs.least
+            if least > self._hosts.free_bytes(model.packed) and self._hosts.contributors is not None:
+                self._hosts.contributors.make_room()
+            if least > (free := self._hosts.free_bytes(model.packed)):
                 reason = f"the model needs {mb(least)}, and {mb(free)} are free"
-            else:
-                model.cache_bytes = needs.cache_bytes(free)
-                model.context = longest if message.positions else needs.context(free)
-                if not message.parts or part == message.parts[0]:  # The first pipeline stage computes the token masks.
-                    model.parser_bytes = min(limits.parser_extra_bytes, int(_PARSER_SHARE * (free - least)))
-                model.reserved_bytes = needs.fixed + model.cache_bytes + model.parser_bytes
         if reason:
             model.status = Served(serving=message.serving, state="failed", reason=reason)
         else:
-            self._hosts.serving_bytes += model.reserved_bytes
+            self._reserve(model, free)
             self._start(peer, model)
         return model
 
+    def _reserve(self, model: _LocalReplica, free_bytes: int) -> None:
+        """Sizes the KV cache and the parsers of a replica that may use ``free_bytes``, and reserves their memory in place of the former."""
+        needs, message = model.needs, model.message
+        assert needs is not None
+        self._free(model)
+        model.cache_bytes = needs.cache_bytes(free_bytes)
+        model.context = needs.longest if message.positions else needs.context(free_bytes)
+        if (
+            not message.parts or message.parts[0].host.peer == self._peer
+        ):  # The first pipeline stage computes the token masks.
+            beyond = free_bytes - needs.fixed - needs.least
+            model.parser_bytes = min(self._limits.parser_extra_bytes, int(_PARSER_SHARE * beyond))
+        model.reserved_bytes = needs.fixed + model.cache_bytes + model.parser_bytes
+        self._hosts.serving_bytes += model.reserved_bytes
+
     def _start(self, peer: PeerId, model: _LocalReplica) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
-        model.permitted, model.source, model.started = None, peer, False
+        model.permitted, model.source, model.started, model.shrinking = None, peer, False, False
         serving = model.message.serving
 
         def wanted() -> bool:
@@ -238,6 +298,8 @@ class LocalReplicas:
                 self._start(next(iter(model.leases)), model)
             else:
                 self._free(model)
+        elif event.state == "ended" and model.shrinking and model.leases and not model.ending:
+            self._start(next(iter(model.leases)), model)
         elif event.state == "ended":
             self._free(model)
             del self._models[event.serving]

@@ -271,6 +271,7 @@ class StageScheduler:
                 results=tuple(r for _, r in outputs),
                 top_k=host.tickets.top_k,
                 measured=tuple(part.inputs[edge] for edge, _ in watched),
+                spare_bytes=host.spare_bytes() if host.network.int8_base else 0,
             ),
         )
         self._anomalies.measured(step, watched, result.measures)

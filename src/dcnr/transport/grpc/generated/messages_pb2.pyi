@@ -390,7 +390,7 @@ class Progress(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., tasks_done: _Optional[int] = ..., task_age_s: _Optional[float] = ..., task_usual_s: _Optional[float] = ..., owner: _Optional[str] = ..., reserved_bytes: _Optional[int] = ...) -> None: ...
 
 class ServingState(_message.Message):
-    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context")
+    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -403,6 +403,7 @@ class ServingState(_message.Message):
     RESERVED_BYTES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    SPARE_BYTES_FIELD_NUMBER: _ClassVar[int]
     serving: str
     state: str
     progress: float
@@ -415,7 +416,18 @@ class ServingState(_message.Message):
     reserved_bytes: int
     name: str
     context: int
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ...) -> None: ...
+    spare_bytes: int
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ...) -> None: ...
+
+class PackedWeights(_message.Message):
+    __slots__ = ("user", "network", "size_bytes")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    NETWORK_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    network: str
+    size_bytes: int
+    def __init__(self, user: _Optional[str] = ..., network: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class LineSpeed(_message.Message):
     __slots__ = ("peer", "round_trip_s", "bytes_per_s", "saturated")
@@ -466,7 +478,7 @@ class Unneeded(_message.Message):
     def __init__(self, ended: _Optional[_Iterable[_Union[EndedSession, _Mapping]]] = ..., dormant: _Optional[_Iterable[str]] = ..., objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem")
+    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem", "packed")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -481,6 +493,7 @@ class Heartbeat(_message.Message):
     RESTART_FIELD_NUMBER: _ClassVar[int]
     INVENTORY_FIELD_NUMBER: _ClassVar[int]
     HOME_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    PACKED_FIELD_NUMBER: _ClassVar[int]
     sequence: int
     memory_free_bytes: int
     progress: _containers.RepeatedCompositeFieldContainer[Progress]
@@ -495,7 +508,8 @@ class Heartbeat(_message.Message):
     restart: _containers.RepeatedCompositeFieldContainer[WorkerRestart]
     inventory: _containers.RepeatedCompositeFieldContainer[Inventory]
     home_problem: str
-    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ...) -> None: ...
+    packed: _containers.RepeatedCompositeFieldContainer[PackedWeights]
+    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ...) -> None: ...
 
 class NewAddresses(_message.Message):
     __slots__ = ("peer", "addresses")
