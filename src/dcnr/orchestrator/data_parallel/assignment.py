@@ -7,7 +7,7 @@ the first one is lost, or has confirmed that it will not add it. So complete sum
 from __future__ import annotations
 
 import math
-from bisect import insort
+from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -51,6 +51,10 @@ class Workload:
         if partial is None:
             return []
         return [number for number in partial.given if number not in self.computed and number not in partial.added]
+
+    def speculative(self) -> list[int]:
+        """The microbatches of stragglers that the contributor has yet to compute."""
+        return [number for number in self.repeated if number not in self.computed]
 
     @property
     def open(self) -> PartialSum:
@@ -101,14 +105,18 @@ class WorkOrder:
 class MicrobatchAssignment:
     """Tracks which contributor computes which microbatch of one step. All methods are idempotent."""
 
-    def __init__(self, step: int, count: int, shards: int, shard_bytes: float = math.inf) -> None:
+    def __init__(
+        self, step: int, count: int, shards: int, shard_bytes: float = math.inf, sizes: Sequence[float] = ()
+    ) -> None:
         """``count`` is the number of microbatches in the step, and ``shards`` the number of shards of each gradient sum. A sum with a
-        shard of more than ``shard_bytes`` is not used, because its receiver would have to store that."""
+        shard of more than ``shard_bytes`` is not used, because its receiver would have to store that. ``sizes``: see :attr:`sizes`."""
         self.step = step
         self.count = count
         self.shards, self._shard_bytes = shards, shard_bytes
-        self.waiting = list(range(count))
-        """The step's microbatches that are not assigned to any contributor, ascending."""
+        self.sizes = sizes or (1.0,) * count
+        """The tokens of each microbatch, as a multiple of the session's mean. They are all 1 if the lengths of examples are not known."""
+        self.waiting = sorted(range(count), key=self._rank)
+        """The step's microbatches that are not assigned to any contributor: the longest first, and equal ones ascending."""
         self.workloads: dict[PeerId, Workload] = {}
         self.changed: dict[PeerId, None] = {}
         """Contributors whose work orders have changed since they were sent."""
@@ -120,6 +128,13 @@ class MicrobatchAssignment:
         """Per microbatch that is being taken from a straggler, the contributor that has computed it speculatively and will get it."""
         self._last_sums: dict[PeerId, int] = {}
         """Per lost contributor, the number of its newest gradient sum. If it returns, it gets a higher one, since it may still add to that."""
+
+    def _rank(self, number: int) -> tuple[float, int]:
+        return -self.sizes[number], number
+
+    def size_of(self, numbers: Iterable[int]) -> float:
+        """The total size of these microbatches."""
+        return sum(self.sizes[number] for number in numbers)
 
     # --- who is there ---------------------------------------------------------------------------------------
 
@@ -166,7 +181,7 @@ class MicrobatchAssignment:
         for number in numbers:
             heir = self._heirs.pop(number, None) or next(self._repeating(number), None)
             if heir is None:
-                insort(self.waiting, number)
+                insort(self.waiting, number, key=self._rank)
             else:
                 self._give(heir, number)
 
@@ -185,11 +200,12 @@ class MicrobatchAssignment:
         workload.sums.setdefault(workload.sum, PartialSum()).given[number] = None
         self.changed[peer] = None
 
-    def give(self, peer: PeerId, count: int) -> None:
-        """Assign the next ``count`` unassigned microbatches to a contributor."""
-        for number in self.waiting[:count]:
+    def give(self, peer: PeerId, count: int, size: float = math.inf) -> None:
+        """Assign to a contributor the next ``count`` unassigned microbatches of at most this ``size``."""
+        first = bisect_left(self.waiting, (-size, 0), key=self._rank)
+        for number in self.waiting[first : first + count]:
             self._give(peer, number)
-        del self.waiting[:count]
+        del self.waiting[first : first + count]
 
     def repeat(self, peer: PeerId, number: int) -> None:
         """Let a contributor speculatively compute a microbatch that a straggler has not finished."""

@@ -1,5 +1,6 @@
 """Load balancing of a data-parallel step: assigns microbatches by measured speed, and speculatively repeats those of stragglers.
 
+Work is counted in microbatches of the session's mean length (:attr:`MicrobatchAssignment.sizes`), so that speeds are per token.
 Measured speed decides where something is computed, never what.
 """
 
@@ -7,15 +8,16 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import groupby, islice
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
+from dcnr.model.network import Network
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.protocol.messages import Capabilities
 
 CHUNK_SHARE = 0.5
@@ -35,10 +37,11 @@ class Throughput:
     """The measured speed of a contributor's processor and uplink."""
 
     threads: int = 1
+    """Number of microbatches that the contributor computes at once. With an int8 base, one has all threads of a machine."""
     seconds: float = 0.0
-    """Exponential moving average of the contributor's seconds per microbatch; 0 = unknown."""
+    """Exponential moving average of the contributor's seconds per microbatch of mean length; 0 = unknown."""
     gflops: float = 1.0
-    """The announced speed of one thread."""
+    """The announced speed with which one microbatch is computed."""
     expected_s: float = 1.0
     """The seconds per microbatch that follow from ``gflops``."""
     upload_s: float = 0.0
@@ -68,23 +71,25 @@ class Throughput:
         """The contributor's microbatches per second."""
         return self.threads / self.microbatch_s
 
-    def duration_s(self, count: int) -> float:
-        """Seconds that the contributor needs for ``count`` microbatches, of which each has one thread."""
-        return math.ceil(count / self.threads) * self.microbatch_s
+    def duration_s(self, size: float) -> float:
+        """Seconds that the contributor needs for microbatches of this total ``size``. Several threads compute them in whole rounds."""
+        return (size if self.threads == 1 else math.ceil(size / self.threads)) * self.microbatch_s
 
-    def left_s(self, count: int, now: Instant) -> float:
-        """Seconds until the contributor should finish ``count`` microbatches; negative if it is late."""
-        return self.duration_s(count) - (now - self.progress_at)
+    def left_s(self, size: float, now: Instant) -> float:
+        """Seconds until the contributor should finish microbatches of this total ``size``; negative if it is late."""
+        return self.duration_s(size) - (now - self.progress_at)
 
-    def overdue(self, count: int, now: Instant) -> bool:
-        """Whether the contributor is late with ``count`` microbatches by more than the time of one."""
-        return self.left_s(count, now) < -self.microbatch_s
+    def overdue(self, size: float, now: Instant) -> bool:
+        """Whether the contributor is late with microbatches of this total ``size`` by more than the time of a mean one."""
+        return size > 0 and self.left_s(size, now) < -self.microbatch_s
 
 
-def thread_gflops(offered: Capabilities, numeric_class: str) -> float:
-    """The speed that a PNode announces for each of its threads in a numeric class; 1 if that cannot be true."""
-    gflops = offered_classes(offered)[numeric_class]
-    return gflops / offered.threads if 1e-6 < gflops < 1e9 and offered.threads > 0 else 1.0
+def microbatch_gflops(network: Network, offered: Capabilities, numeric_class: str) -> float:
+    """The speed that a PNode announces for a microbatch in a numeric class: that of one thread or, with an int8 base, of all. It is 1 if
+    that cannot be true."""
+    gflops = offered_classes(offer_for(network, offered))[numeric_class]
+    lanes = 1 if network.int8_base else offered.threads
+    return gflops / lanes if 1e-6 < gflops < 1e9 and lanes > 0 else 1.0
 
 
 def _expect(speeds: Collection[Throughput]) -> None:
@@ -176,27 +181,27 @@ def _give(
 ) -> None:
     """Assign microbatches in such shares that all contributors' gradient sums would arrive together. One with a slow uplink therefore stops
     earlier, and one that would make the step longer gets nothing."""
-    unfinished = {peer: len(assignment.workloads[peer].unfinished()) for peer in speeds}
+    unfinished = {peer: assignment.workloads[peer].unfinished() for peer in speeds}
     rate = sum(speed.rate for speed in speeds.values())
     hungry: dict[PeerId, int] = {}
     """The contributors that need more microbatches, and how many their open sums can take."""
     for peer, speed in speeds.items():
-        if unfinished[peer] <= speed.threads and peer not in busy:
+        if len(unfinished[peer]) <= speed.threads and peer not in busy:
             room = _room(assignment, peer, speed, assignment.count / rate) if peer in split else assignment.count
             hungry |= {peer: room} if room > 0 else {}
     if not hungry:
         return
     # Nobody is left without work for the sake of one that may hang.
     prompt = {
-        peer: count + len(assignment.workloads[peer].repeated.keys() - assignment.workloads[peer].computed)
-        for peer, count in unfinished.items()
-        if not count or not speeds[peer].overdue(count, now)
+        peer: assignment.size_of((*numbers, *assignment.workloads[peer].speculative()))
+        for peer, numbers in unfinished.items()
+        if not speeds[peer].overdue(assignment.size_of(numbers), now)
     }
     shares, left = _shares(assignment, speeds, prompt, now), quota.left(assignment)
     # Those that are late may only be waiting for the weights, and would then find the microbatches gone.
     chunk_share = CHUNK_SHARE * sum(speeds[peer].rate for peer in prompt) / rate
     for peer in filter(shares.__contains__, hungry):
-        speed, share = speeds[peer], shares[peer]
+        speed, share = speeds[peer], len(shares[peer])
         if not unfinished[peer]:
             speed.progress_at = now
         count = min(
@@ -205,7 +210,8 @@ def _give(
         if peer in quota.peers:
             count = min(count, left)
             left -= count
-        assignment.give(peer, count)
+        for size, equal in groupby(shares[peer][:count]):
+            assignment.give(peer, len(list(equal)), size)
 
 
 def _room(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput, step_s: float) -> int:
@@ -221,23 +227,31 @@ def _room(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput, ste
 def _shares(
     assignment: MicrobatchAssignment,
     speeds: Mapping[PeerId, Throughput],
-    unfinished: Mapping[PeerId, int],
+    unfinished: Mapping[PeerId, float],
     now: Instant,
-) -> Counter[PeerId]:
-    """List scheduling: counts each unassigned microbatch for the thread from which its gradient would arrive first."""
+) -> dict[PeerId, list[float]]:
+    """List scheduling: counts each unassigned microbatch, the longest first, for the thread from which its gradient would arrive first.
+    ``unfinished``: the total size of each contributor's microbatches. Returns the sizes of those that each should get."""
     threads = []
-    for order, (peer, count) in enumerate(unfinished.items()):
+    for order, (peer, size) in enumerate(unfinished.items()):
         speed, sending_s = speeds[peer], _sending_s(assignment, peer, speeds[peer])
         for thread in range(min(speed.threads, len(assignment.waiting))):
-            queued = (count + thread) // speed.threads
+            queued = size if speed.threads == 1 else (size + thread) // speed.threads
             free_s = max(queued * speed.microbatch_s - (now - speed.progress_at), 0.0) if queued else 0.0
-            threads.append((free_s + speed.microbatch_s + sending_s, thread, order, peer))
-    heapq.heapify(threads)
-    shares = Counter[PeerId]()
-    for _ in assignment.waiting if threads else ():
+            threads.append((free_s + sending_s, thread, order, peer))
+    shares: dict[PeerId, list[float]] = {}
+    before = 0.0
+    for size in (assignment.sizes[number] for number in assignment.waiting) if threads else ():
+        if size != before:  # The threads are ordered by when they would deliver a microbatch of this size.
+            threads = [
+                (end_s + (size - before) * speeds[peer].microbatch_s, thread, order, peer)
+                for end_s, thread, order, peer in threads
+            ]
+            heapq.heapify(threads)
+            before = size
         end_s, thread, order, peer = threads[0]
-        shares[peer] += 1
-        heapq.heapreplace(threads, (end_s + speeds[peer].microbatch_s, thread, order, peer))
+        shares.setdefault(peer, []).append(size)
+        heapq.heapreplace(threads, (end_s + size * speeds[peer].microbatch_s, thread, order, peer))
     return shares
 
 
@@ -256,15 +270,16 @@ def _repeat(
     """Straggler mitigation: let idle contributors speculatively compute the microbatches that others are late with, or would deliver later."""
     repeated: set[int] = set()
     for peer, workload in assignment.workloads.items():
-        count = len(workload.repeated.keys() - workload.computed)
-        if not count or not speeds[peer].overdue(count, now):  # Else that one may hang, too.
+        if not speeds[peer].overdue(assignment.size_of(workload.speculative()), now):  # Else that one may hang, too.
             repeated.update(workload.repeated)
     late = []
     for peer, workload in assignment.workloads.items():
         unfinished = [number for number in workload.unfinished() if number not in repeated]
         if unfinished and not workload.auditing:
             speed = speeds[peer]
-            late.append((speed.left_s(len(unfinished), now), _sending_s(assignment, peer, speed), unfinished))
+            late.append(
+                (speed.left_s(assignment.size_of(unfinished), now), _sending_s(assignment, peer, speed), unfinished)
+            )
     # Whoever should have finished long ago comes first, then who needs longest.
     late.sort(key=lambda entry: (entry[0] >= 0, -abs(entry[0])))
     # Those come first that are known to compute, and whose sums are open, so that they need not send another one.
@@ -276,7 +291,8 @@ def _repeat(
         overdue = (
             unfinished
             for left_s, sending_s, unfinished in late
-            if unfinished and abs(left_s) > own_s + max(own_sending_s - sending_s, 0.0)
+            if unfinished
+            and abs(left_s) > own_s * assignment.sizes[unfinished[-1]] + max(own_sending_s - sending_s, 0.0)
         )
         for unfinished in islice(overdue, speeds[peer].threads):
             assignment.repeat(peer, unfinished.pop())

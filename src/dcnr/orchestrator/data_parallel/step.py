@@ -65,7 +65,7 @@ class DataParallelStep:
         """Version hash of the weights with which the step's gradients are computed."""
         count, shards = session.recipe.microbatches, self._collectives.shards
         shard_bytes = shard_bytes_most(self._collectives.values, shards, count)
-        self._assignment = MicrobatchAssignment(self.step, count, shards, shard_bytes)
+        self._assignment = MicrobatchAssignment(self.step, count, shards, shard_bytes, session.batches.sizes(self.step))
         self._audit = StepAudit(session, self, self._assignment, self._trust, self._collectives.orders)
         self._reduction: TreeReduction | None = None
         """The reduction of the step's gradients. It is created with the first complete sum."""
@@ -385,7 +385,7 @@ class DataParallelStep:
             if each.microbatch not in known:
                 measured = contributor.gpu if each.gpu else contributor.throughput
                 if measured is not None:
-                    measured.measured(each.seconds, effects.now)
+                    measured.measured(each.seconds / assignment.sizes[each.microbatch], effects.now)
                 contributor.speed.progress_at = effects.now
             if len(each.losses) == len(self._costs) and not self._computed(peer, each):
                 return

@@ -25,12 +25,11 @@ from dcnr.orchestrator.data_parallel.contributors import (
     updaters_class,
     withdraw,
 )
-from dcnr.orchestrator.data_parallel.load_balancing import thread_gflops
+from dcnr.orchestrator.data_parallel.load_balancing import microbatch_gflops
 from dcnr.orchestrator.data_parallel.recruiting import UpdaterRecruiting
 from dcnr.orchestrator.data_parallel.step import DataParallelStep, StepContext
 from dcnr.orchestrator.data_parallel.updaters import UpdaterFailover, updater_progress
 from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
-from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.placing import Placing
@@ -77,6 +76,8 @@ class DataParallel(Strategy):
     # --- placements -----------------------------------------------------------------------------------------
 
     def begin(self) -> None:
+        if self._session.strategy is self:
+            self._session.batches.measure_examples(self._session.effects)
         self._discard_steps()
         self._trust.begin()
         self._collectives.send()
@@ -248,7 +249,7 @@ class DataParallel(Strategy):
         if node is not None and self._running and not obstacle(session, peer, node):
             contributor = self._contributors.setdefault(peer, Contributor())
             contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
-            contributor.throughput.gflops = thread_gflops(offer_for(session.network, node.capabilities), numeric_class)
+            contributor.throughput.gflops = microbatch_gflops(session.network, node.capabilities, numeric_class)
             session.effects.send(peer, invitation(session, peer, numeric_class))
 
     def uses(self, peer: PeerId) -> bool:

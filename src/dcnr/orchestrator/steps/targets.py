@@ -130,10 +130,27 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
                 f"its rows with `dcnr data add --copy`, or mark ignored targets with {IGNORED_TARGET}"
             )
     for reading in _shard_reads(network, manifest, record.context):
-        key = shard_key(reading.shard.sha256)
-        data = await effects.read(key)
-        if data is None or sha256_of(data) != reading.shard.sha256:
-            raise InvalidData(f"{key} is missing or damaged: add the data again to repair it")
+        data = await _read(effects, reading.shard)
         counts = data if reading.counter is None else reading.counter.add(data)
         ignored[reading.part] = ignored.get(reading.part, b"") + counts
     return Targets(ignored)
+
+
+async def load_lengths(effects: Effects, record: Record) -> list[int]:
+    """Returns the tokens of each training example of a chat dataset, and nothing for other datasets. Raises :class:`InvalidData`."""
+    manifest = await effects.dataset(record.dataset)
+    if manifest is None or manifest.chat is None:
+        return []
+    counter, lengths = _Counter(IGNORED_TARGET, manifest.chat_length, _CODES["int64"], 0), list[int]()
+    for shard in manifest.train.shards[0]:
+        padding = struct.iter_unpack("<I", counter.add(await _read(effects, shard)))
+        lengths += (manifest.chat_length - count for (count,) in padding)
+    return lengths
+
+
+async def _read(effects: Effects, shard: Shard) -> bytes:
+    key = shard_key(shard.sha256)
+    data = await effects.read(key)
+    if data is None or sha256_of(data) != shard.sha256:
+        raise InvalidData(f"{key} is missing or damaged: add the data again to repair it")
+    return data

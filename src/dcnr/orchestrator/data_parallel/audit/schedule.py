@@ -25,7 +25,8 @@ class DrawnSum:
     """A gradient sum that is to be audited."""
 
     peer: PeerId
-    microbatches: int
+    microbatches: float
+    """Total size of its microbatches, of which one of mean length has 1."""
     newcomer: bool
     """Whether its contributor has yet to pass its first audits."""
     asked: Collection[PeerId] = ()

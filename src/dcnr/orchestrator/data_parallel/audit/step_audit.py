@@ -29,6 +29,7 @@ from dcnr.orchestrator.data_parallel.transfers import TransferOrders
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges
+from dcnr.protocol.ranges import microbatches as numbers_in
 from dcnr.trust.sums import GPU_CLASS, SumReceipt, WrongSum
 from dcnr.trust.tolerance import may_be_rounding
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
@@ -221,12 +222,12 @@ class StepAudit:
         speeds = {peer: speed for peer, speed in self._speeds.items() if peer in workloads}
         receipts = ((audit.claimed.receipt, self._barred(audit)) for audit in audits)
         chosen = schedule(
-            [DrawnSum(one.peer, len(one.rows), one.peer in self._newcomers, asked) for one, asked in receipts],
+            [DrawnSum(one.peer, self._size(one), one.peer in self._newcomers, asked) for one, asked in receipts],
             speeds,
             trusted={peer for peer in speeds if not trust.is_untrusted(peer)},
             newcomers=len(self._newcomers),
             busy_s={
-                peer: max(each.left_s(len(workloads[peer].unfinished()), effects.now), 0.0)
+                peer: max(each.left_s(self._assignment.size_of(workloads[peer].unfinished()), effects.now), 0.0)
                 for peer, each in speeds.items()
             },
             draw=lambda: int(effects.draw_key(), 16),
@@ -234,6 +235,9 @@ class StepAudit:
         for index, auditor in chosen.items():
             audits[index].scheduled = auditor
         return [audits[index] for index in chosen]
+
+    def _size(self, claimed: SumReceipt) -> float:
+        return self._assignment.size_of(numbers_in(claimed.microbatches, self._assignment.count) or ())
 
     def _changed(self) -> Asked[None]:
         return Asked(self._waiting.append)
@@ -420,13 +424,13 @@ class StepAudit:
     async def _compute(self, audit: _Audit, auditor: PeerId) -> SignedSum | None:
         """Let an auditor recompute a sum. Returns it as signed; ``None`` = the auditor is lost or too slow."""
         effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
-        speed = self._speeds[auditor]
-        duration_s = speed.duration_s(len(claimed.rows))
+        speed, size = self._speeds[auditor], self._size(claimed)
+        duration_s = speed.duration_s(size)
         if self._trust.is_untrusted(auditor) and math.isfinite(least := self._least_rate(claimed.peer)):
             # It cannot gain time by claiming many slow threads.
             trusted = (each for peer, each in self._speeds.items() if not self._trust.is_untrusted(peer))
             one_s = min((each.microbatch_s for each in trusted), default=0.0)
-            duration_s = min(duration_s, max(len(claimed.rows) / least, SLOWER * one_s))
+            duration_s = min(duration_s, max(size / least, SLOWER * one_s))
         until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * duration_s)
         audit.asked.append(auditor)
         audit.running, speed.progress_at = True, effects.now
