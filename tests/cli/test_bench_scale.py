@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.devtools.bench import scale, scale_lora, scale_simulated
+from dcnr.devtools.bench import scale, scale_laptops, scale_lora, scale_simulated
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 
@@ -41,9 +41,14 @@ def test_lora_is_simulated_without_and_with_audits(monkeypatch: pytest.MonkeyPat
     tiny = {"hidden_size": 64, "num_hidden_layers": 1, "head_dim": 4, "intermediate_size": 64, "vocab_size": 512}
     for name, value in {"CONFIG": scale_lora.CONFIG | tiny, "PNODES": 5, "BATCHES": {8: (1e9, 1)}}.items():
         monkeypatch.setattr(scale_lora, name, value)
+    monkeypatch.setattr(scale_laptops, "CONFIG", scale_laptops.CONFIG | tiny)
+    monkeypatch.setattr(scale_laptops, "LENGTHS", (128, 320) * 16)
+    monkeypatch.setattr(scale_laptops, "EPOCHS", 1)
     lines = dcnr("bench", "scale", "--lora", "--rounds", "1", "--pnodes", "5").stdout.splitlines()
     figures = {figure["figure"]: figure for figure in map(json.loads, lines)}
     assert list(figures) == [
+        *(f"laptops{of}_batch_{batch}" for batch in ("default", 32) for of in ("", "_of_one")),
+        "laptops_plan",
         "lora_5_4096",
         "founder_upload_5",
         "base_5",

@@ -53,8 +53,7 @@ def test_threads_cost_a_contributor_no_memory_and_an_updater_has_the_base_once()
     )
 
 
-def test_frozen_layers_take_less_time_than_in_float32_and_more_if_they_are_recomputed():
+def test_activation_checkpointing_costs_less_than_another_forward_pass():
     written, network = model()
     layer = next(iter(network.adapters))
-    kept, recomputed = training_passes(network, layer, 0.0), training_passes(network, layer)
-    assert kept < recomputed < training_passes(rewritten(written, [LoRA()]), layer)
+    assert 0 < training_passes(network, layer) - training_passes(rewritten(written, [LoRA()]), layer) < 1

@@ -24,6 +24,8 @@ _MICROBATCH_TOKENS = 192
 """Short examples share a microbatch up to this many tokens, because a matrix multiplication with few rows is slow."""
 _EVEN_MICROBATCH_TOKENS, _EVEN = 576, 0.85
 """The same where grouping adds hardly any padding, because the mean length is at least this share of the longest."""
+_INT8_MICROBATCH_TOKENS = 128
+"""With an int8 base, short examples share a microbatch until it has this many tokens, from which the kernels are efficient."""
 _EVALUATIONS, _EVALUATED_EXAMPLES = 5, 64
 
 
@@ -51,7 +53,9 @@ class DataSize:
         )
 
 
-def batches(batch_size: int | None, microbatches: int | None, data: DataSize | None, *, lora: bool) -> tuple[int, int]:
+def batches(
+    batch_size: int | None, microbatches: int | None, data: DataSize | None, *, lora: bool, int8_base: bool = False
+) -> tuple[int, int]:
     """Returns the batch size and the number of microbatches, of which the one that was not given fits the other."""
     if batch_size is None:
         unit = microbatches if type(microbatches) is int and microbatches > 0 else 1
@@ -64,10 +68,13 @@ def batches(batch_size: int | None, microbatches: int | None, data: DataSize | N
     usual = _largest_divisor(batch_size, _USUAL.microbatches)
     if data is None or not data.mean_tokens or not (lora or data.chat):
         return batch_size, usual
-    # A microbatch has one thread and is padded to its longest example, so it has as few examples as are efficient.
-    tokens = _EVEN_MICROBATCH_TOKENS if data.mean_tokens >= _EVEN * data.longest else _MICROBATCH_TOKENS
-    rows = min(int(tokens / data.mean_tokens), batch_size // _USUAL.microbatches)
-    return batch_size, batch_size // _largest_divisor(batch_size, rows)
+    # A microbatch has one thread or, with an int8 base, one machine. So it has as few examples as are efficient.
+    if int8_base:
+        rows = math.ceil(_INT8_MICROBATCH_TOKENS / data.mean_tokens)
+    else:  # It is padded to its longest example.
+        tokens = _EVEN_MICROBATCH_TOKENS if data.mean_tokens >= _EVEN * data.longest else _MICROBATCH_TOKENS
+        rows = int(tokens / data.mean_tokens)
+    return batch_size, batch_size // _largest_divisor(batch_size, min(rows, batch_size // _USUAL.microbatches))
 
 
 def lora_epochs(data: DataSize, batch_size: int) -> int:

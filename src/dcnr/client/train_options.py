@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from dcnr.client import defaults
 from dcnr.client.defaults import DataSize
 from dcnr.errors import UsageError
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import INT8, LoRA
 from dcnr.session.options import DATA, LENGTH, MODEL, derived, option, options_of
 from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, RecipeOptions, Schedule
 
@@ -82,7 +82,8 @@ class TrainOptions(RecipeOptions):
         if epochs is not None and (type(epochs) is not int or epochs < 1):
             raise UsageError(f"epochs must be an integer of at least 1, found {epochs!r}", argument="epochs")
         chosen = {one.name: value for one in fields(RecipeOptions) if (value := getattr(self, one.name)) is not None}
-        batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora)
+        int8_base = self.lora is not None and self.lora.base_precision == INT8
+        batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora, int8_base=int8_base)
         chosen.update(batch_size=batch, microbatches=microbatches)
         if self.exact == MIXED:
             chosen.setdefault("gradient_bits", MIXED_GRADIENT_BITS)

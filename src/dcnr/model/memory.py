@@ -18,8 +18,6 @@ BACKWARD_WORK = 3.0
 """A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
 FROZEN_WORK = 2.0
 """Forward passes that a training step costs in a layer with frozen weights, whose backward pass computes no weight gradient."""
-INT8_SPEEDUP = 1.7
-"""Speed of the int8 matrix multiplications as a multiple of torch's in float32, by which a PNode's speed is measured (on AVX2)."""
 RECOMPUTED_WORK = 0.7
 """Forward passes that activation checkpointing adds with an int8 base. It skips the last product of each kernel group."""
 _KERNEL_COPIES = 2
@@ -179,14 +177,11 @@ def forward_cost(info: VNodeInfo) -> int:
     return info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs)
 
 
-def training_passes(network: Network, vnode: VNodeId, recomputed: float = 1.0) -> float:
-    """Returns the cost of a VNode's forward and backward pass, in forward passes of torch. With an int8 base, ``recomputed`` is the share
-    of the kernel groups that do not keep their activations."""
-    frozen = (network.vnodes[vnode].tied_to or vnode) in network.frozen
-    passes = FROZEN_WORK if frozen else BACKWARD_WORK
-    if not network.int8_base:
-        return passes
-    return (passes + recomputed * RECOMPUTED_WORK) / (INT8_SPEEDUP if frozen else 1.0)
+def training_passes(network: Network, vnode: VNodeId) -> float:
+    """Returns the cost of a VNode's forward and backward pass, in forward passes. With an int8 base, that is with full activation
+    checkpointing."""
+    passes = FROZEN_WORK if (network.vnodes[vnode].tied_to or vnode) in network.frozen else BACKWARD_WORK
+    return passes + network.int8_base * RECOMPUTED_WORK
 
 
 def edge_bytes(network: Network, edge: int) -> int:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from statistics import fmean
 from typing import Any
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
 from dcnr.model.memory import state_bytes
-from dcnr.orchestrator.placement.cost import units_of
-from dcnr.orchestrator.placement.data_parallel import StepEstimator, costs_of
+from dcnr.orchestrator.placement.data_parallel import StepEstimator, costs_of, forward_gflop
 from dcnr.orchestrator.placement.occupancy import idle_cores
 from dcnr.orchestrator.placement.problem import bytes_needed
 from dcnr.planning.training import Plan
@@ -42,12 +40,13 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
     pnodes = [here[peer] for peer in threads]
     evaluated = min(recipe.eval_batches * recipe.batch_size, data.size.validation)
     evaluations = recipe.eval_every and -(-recipe.steps // recipe.eval_every)
-    forward_gflop = sum(unit.gflop for unit in units_of(replace(problem, training=False), [1])[1]) / recipe.rows
-    evaluation_s = evaluations * evaluated * forward_gflop / sum(one.gflops for one in pnodes)
+    evaluation_s = evaluations * evaluated * forward_gflop(problem) / recipe.rows / sum(one.gflops for one in pnodes)
     # Each PNode passes about one copy on. The stages of a pipeline get one copy together.
     base_s = model.weights_bytes / fmean(one.link_bytes_per_s for one in pnodes)
     optimizer = recipe.optimizer
     state = state_bytes(network, network.vnodes, optimizer=optimizer.kind, momentum=optimizer.momentum)
+    # The other checkpoints are stored while the steps go on.
+    last_checkpoint_s = state / sum(here[peer].link_bytes_per_s for peer in placement.stages)
     costs, manifest = costs_of(problem), data.manifest
     exchanged = 4 * costs.values + LIMITS.published_kept * costs.update_bytes if placement.data_parallel else 0
     return {
@@ -62,7 +61,7 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
         "tokens_per_s": recipe.batch_size * data.size.mean_tokens / step_s,
         "base_s": base_s,
         "evaluation_s": evaluation_s,
-        "total_s": base_s + recipe.steps * step_s + evaluation_s,
+        "total_s": base_s + recipe.steps * step_s + evaluation_s + last_checkpoint_s,
         "bytes_per_pnode_and_step": sent_bytes,
         "machines_most": recipe.microbatches if placement.data_parallel else None,
         "idle": idle,
@@ -77,7 +76,7 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
             {
                 "pnode": one.peer,
                 "trusted": one.trusted,
-                "threads": threads[one.peer],
+                "threads": one.threads if recipe.int8_base else threads[one.peer],
                 "threads_offered": one.threads,
                 "gpu": one.peer in gpus,
                 "microbatches": microbatches.get(one.peer, 0),

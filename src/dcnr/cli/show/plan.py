@@ -107,6 +107,11 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         examples += f" on average, the longest has {recipe.context:,}"
     parts = {"for the weights to reach the PNodes": found["base_s"], "for evaluations": found["evaluation_s"]}
     step_s, count = found["step_s"], recipe.microbatches
+    machines = f"at most {count} machine{'s' * (count > 1)}"
+    if recipe.int8_base:
+        occupied = f"{machines}: a microbatch has all threads of one"
+    else:
+        occupied = f"{count} core{'s' * (count > 1)}, so {machines}: a microbatch has one thread"
     fields = {
         "model": f"{found['model']}, {number(found['parameters'])} parameters",
         "LoRA": recipe.lora and f"{recipe.lora}: {number(found['trained_parameters'])} trained parameters",
@@ -122,8 +127,7 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
         "memory": f"up to {size(max(one['memory_bytes'] for one in pnodes))} on a PNode",
         "store": f"{size(sum(store.values()))} more: {_parts(store)}",
         "PNode home": f"up to {size(sum(home.values()))}: {_parts(home)}",
-        "machines": found["machines_most"]
-        and f"the batch can occupy {count} core{'s' * (count > 1)}, so at most {count} machine{'s' * (count > 1)}: a microbatch has one thread",
+        "machines": found["machines_most"] and f"the batch can occupy {occupied}",
         "idle": found["idle"],
         "unused": "; ".join(
             f"{names.of(PeerId(peer[:16]))}: {why}" for peer, why in [*found["unused"].items()][:UNUSED_SHOWN]

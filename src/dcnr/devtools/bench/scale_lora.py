@@ -1,5 +1,5 @@
-"""``dcnr bench scale --lora``: LoRA on a model of 600 million parameters, in the simulated scenario of
-:mod:`dcnr.devtools.bench.scale_simulated`, without and with audits."""
+"""``dcnr bench scale --lora``: the laptops of :mod:`dcnr.devtools.bench.scale_laptops`, and LoRA on a model of 600 million parameters in
+the simulated scenario of :mod:`dcnr.devtools.bench.scale_simulated`, without and with audits."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import replace
 from statistics import fmean
 from typing import Any
 
+from dcnr.devtools.bench import scale_laptops
 from dcnr.devtools.bench import scale_simulated as scenario
 from dcnr.devtools.bench.harness import Figure, Testbed
 from dcnr.devtools.bench.scale_simulated import TRUSTED_EVERY
@@ -17,7 +18,7 @@ from dcnr.errors import UsageError
 from dcnr.huggingface import read_definition
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import INT8, LoRA
 
 CONFIG: dict[str, Any] = {
     "model_type": "qwen3",
@@ -39,6 +40,8 @@ PNODES, PNODES_MOST = 100, 1000
 BATCHES = {1024: (1400.0, 6), 32: (300.0, 24)}
 """For each number of sequences per step: the goal in tokens per second without audits, and the measured steps per round."""
 STEPS_MOST_PNODES = 2
+FLEET_GOALS = 2000.0, 1000.0
+"""Goals of the exact session on the mixed fleet in tokens per second, without and with audits."""
 
 
 def measure(rounds: int, pnodes: int = PNODES) -> Iterator[Figure]:
@@ -48,7 +51,9 @@ def measure(rounds: int, pnodes: int = PNODES) -> Iterator[Figure]:
         raise UsageError(
             f"--pnodes with --lora: found {pnodes}, expected at least {TRUSTED_EVERY}, of which one is trusted"
         )
-    definition = _definition()
+    laptops = min(pnodes, scale_laptops.LAPTOPS)
+    yield from scale_laptops.measure(definition_of(scale_laptops.CONFIG), laptops)
+    definition = definition_of(CONFIG)
     for trusted_every in (0, TRUSTED_EVERY):
         for batch, (goal, steps) in BATCHES.items():
             chosen = setting(definition, min(pnodes, PNODES), batch, trusted_every)
@@ -56,15 +61,15 @@ def measure(rounds: int, pnodes: int = PNODES) -> Iterator[Figure]:
     if pnodes >= PNODES:
         batch = max(BATCHES)
         chosen = setting(definition, PNODES, batch, 0)
-        yield from scenario.fleet_figures(f"lora_fleet_{PNODES}", chosen, BATCHES[batch][1], rounds)
+        yield from scenario.fleet_figures(f"lora_fleet_{PNODES}", chosen, BATCHES[batch][1], rounds, FLEET_GOALS)
     if pnodes >= PNODES_MOST:
         chosen = replace(setting(definition, PNODES_MOST, max(BATCHES), 0), base_cached=True)
         yield from _figures(chosen, STEPS_MOST_PNODES, 1, None)
 
 
-def _definition() -> Definition:
+def definition_of(config: dict[str, Any]) -> Definition:
     with Testbed() as bed:
-        (bed.folder / "config.json").write_text(json.dumps(CONFIG))
+        (bed.folder / "config.json").write_text(json.dumps(config))
         return read_definition(bed.folder, context=CONTEXT)
 
 
@@ -74,7 +79,7 @@ def setting(definition: Definition, count: int, batch: int, trusted_every: int) 
         homes,
         definition=definition,
         context=CONTEXT,
-        recipe=replace(homes.recipe, lora=LoRA()),
+        recipe=replace(homes.recipe, lora=LoRA(base_precision=INT8)),
         thread_gflops=THREAD_GFLOPS,
         trusted_every=trusted_every,
     )

@@ -16,6 +16,7 @@ from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.cost_model import SUM, UPDATE
 from dcnr.devtools.sim.scale import ScaleResult, ScaleSetting, ScaleWorld
 from dcnr.model import templates
+from dcnr.model.lora import FLOAT32
 from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
 from dcnr.session.recipe import MIXED, Recipe
 
@@ -72,21 +73,26 @@ def measure(rounds: int, most: int) -> Iterator[Figure]:
         yield figure_of("eight_pnodes_of_two", value, "ratio", against, **_details(fast))
 
 
-def fleet_figures(name: str, setting: ScaleSetting, steps: int, rounds: int) -> Iterator[Figure]:
+def fleet_figures(
+    name: str, setting: ScaleSetting, steps: int, rounds: int, goals: Sequence[float] = ()
+) -> Iterator[Figure]:
     """Yield the speed of a setting on the machines of :mod:`dcnr.devtools.sim.fleet`: exact and mixed, without audits and, in one
-    round, with them."""
+    round, with them. ``goals``: those of the exact session, in that order. A mixed session has its base in float32."""
     for trusted_every in (0, TRUSTED_EVERY):
         for exact in ("best", MIXED):
-            recipe = replace(setting.recipe, exact=exact)
+            lora = setting.recipe.lora
+            recipe = replace(
+                setting.recipe, exact=exact, lora=lora and lora.on_base(FLOAT32) if exact == MIXED else lora
+            )
             chosen = replace(setting, recipe=recipe, mixed_fleet=True, trusted_every=trusted_every)
             results = simulate(chosen, steps, 1 if trusted_every else rounds)
             against = f"{described(chosen)}: 70 % x86 of four types, 20 % ARM, 10 % GPUs"
             label = f"{name}_{'mixed' if recipe.mixed else 'exact'}" + "_audited" * bool(trusted_every)
             figure = speed_figure(label, chosen, results, steps, against)
+            goal = goals[bool(trusted_every)] if goals and not recipe.mixed else 0.0
             if recipe.mixed and not trusted_every:
                 goal = round(PLAN_SHARE * figure["planned"], 1)
-                figure |= {"goal": goal, "holds": figure["value"] >= goal}
-            yield figure
+            yield figure | ({"goal": goal, "holds": figure["value"] >= goal} if goal else {})
 
 
 def homes(count: int, batch: int) -> ScaleSetting:

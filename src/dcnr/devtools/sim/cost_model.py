@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from statistics import fmean
 from typing import Any
 
 from dcnr.devtools.sim.compute import columns_read
@@ -17,8 +18,10 @@ from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.data_parallel import ModelCosts
+from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
+from dcnr.session.rows import microbatch_rows
 
 SUM, UPDATE, WEIGHTS, STATE, BASE = "sum", "update", "weights", "state", "base"
 """Kinds of simulated objects: a gradient sum, a weight update, full weights, a VNode's state, and frozen weights of a release."""
@@ -37,8 +40,9 @@ def _version(step: int) -> str:
 class CostModel:
     """Compute costs and object sizes of one session, shared by all its simulated workers."""
 
-    def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts) -> None:
-        self.costs = costs
+    def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts, lengths: Sequence[int] = ()) -> None:
+        """``lengths``: the tokens of each example of a chat dataset."""
+        self.network, self.costs, self._recipe, self._lengths = network, costs, recipe, lengths
         self.microbatches, self.delay = recipe.microbatches, recipe.delay
         self.columns = columns_read(network)
         self.losses = (1.0,) * len(network.definition.costs)
@@ -50,6 +54,21 @@ class CostModel:
         for vnode, info in network.vnodes.items():
             need = memory(network, [vnode], rows=recipe.rows, window=1, training=True, optimizer=recipe.optimizer.kind)
             self.state_bytes[vnode] = need.snapshot + recipe.delay * info.parameter_bytes
+
+    def size(self, step: int, microbatch: int) -> float:
+        """Returns the tokens of a microbatch as a multiple of the mean."""
+        recipe, lengths = self._recipe, self._lengths
+        if not lengths:
+            return 1.0
+        rows = microbatch_rows(
+            step=step,
+            microbatch=microbatch,
+            batch_size=recipe.batch_size,
+            rows=recipe.rows,
+            total=len(lengths),
+            seed=recipe.seed,
+        )
+        return fmean(lengths[row] for row in rows) / fmean(lengths)
 
 
 class CostModelExecutor:
@@ -83,9 +102,13 @@ class CostModelExecutor:
         self._gathered: dict[int, set[int]] = {}
 
     def seconds(self, task: Any, gpu: bool = False) -> float:
-        """The duration of a task, which has one of the PNode's threads. ``gpu``: the GPU has done its share."""
+        """The duration of a task, which has one of the PNode's threads unless it is a microbatch with an int8 base. ``gpu``: the GPU
+        has done its share."""
         costs, offered = self._model.costs, self._process.capabilities
         match task:
+            case t.Microbatch() if costs.all_threads:
+                size = self._model.size(task.step, task.microbatch)
+                return costs.microbatch_s(offered.gflops, offered.threads, task.spare_bytes, size)
             case t.Microbatch():
                 gflop = costs.quantizing_gflop if gpu else costs.microbatch_gflop
             case t.WriteSum() | t.ApplyUpdate():
@@ -143,7 +166,7 @@ class CostModelExecutor:
                 return t.Credited(missing=())
             case t.WriteSum(step=step, slices=slices):
                 added = tuple(sorted(self._sums.pop(step, ())))
-                offered = self._process.capabilities
+                offered = offer_for(self._model.network, self._process.capabilities)
                 kernels = offered.portable_class if self.portable else offered.contributing_class
                 kernels = self._process.name if step in self._on_gpu else kernels
                 written = tuple(self._write_sum(step, n, slices, added, kernels) for n in range(slices if added else 0))

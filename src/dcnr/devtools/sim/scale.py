@@ -18,6 +18,7 @@ from dcnr import machine as e
 from dcnr.config import LIMITS, Limits
 from dcnr.devtools.sim import community, fleet, releases
 from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
+from dcnr.devtools.sim.chats import chat_dataset
 from dcnr.devtools.sim.cost_model import BASE, CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Conditions, Driver
 from dcnr.devtools.sim.process import Process, StartArguments
@@ -31,19 +32,18 @@ from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
-from dcnr.orchestrator.placement.problem import Problem, candidate, training_problem
+from dcnr.orchestrator.placement.problem import Problem, candidate, fill_of, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import manifest_key
-from dcnr.session.events import LAST_KINDS, Placed, StepDone, parse
+from dcnr.session.dataset import Manifest, manifest_key
+from dcnr.session.events import LAST_KINDS, Finished, Placed, StepDone, parse
 from dcnr.session.recipe import Recipe
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
 """Bandwidth of the orchestrator, which has the store."""
-MEMORY_BYTES = 16 << 30
 _STORE_DELAY_US = (1_000, 5_000)
 _DISK_US = 5_000
 _JOINING_US = 5_000_000
@@ -81,7 +81,11 @@ class ScaleSetting:
     stay_s: float = 0.0
     """Mean time after which a PNode is killed, and a new one of the same speed starts; 0 = never."""
     thread_gflops: float = math.inf
-    """Speed of the fastest thread. A faster PNode has several equal threads, each of which computes a microbatch of its own."""
+    """Speed of the fastest thread. A faster PNode has several equal threads."""
+    memory_bytes: int = 16 << 30
+    """Memory that each PNode offers."""
+    lengths: tuple[int, ...] = ()
+    """The tokens of each example of a chat dataset, of which ``context`` is the longest; empty = the dataset is text."""
     trusted_every: int = 0
     """In a community with audits, one of so many PNodes is trusted, evenly spread over ``gflops``; 0 = no community."""
     base_cached: bool = False
@@ -116,7 +120,7 @@ class ScaleSetting:
         """Return the capabilities of the PNode ``number``. The upload limit stands in for the bandwidth that real I/O code measures."""
         gflops = self.gflops[number]
         offered = replace(
-            capabilities_of(name, _CLASS, MEMORY_BYTES, 1.0),
+            capabilities_of(name, _CLASS, self.memory_bytes, 1.0),
             gflops=gflops,
             threads=max(math.ceil(gflops / self.thread_gflops), 1),
             contributing_class=_CLASS,
@@ -130,13 +134,18 @@ class ScaleSetting:
             candidate(
                 peer_id(number),
                 self.capabilities(f"pnode-{number}", number - 1),
-                MEMORY_BYTES,
+                self.memory_bytes,
                 upload_bytes_per_s=self.line.up_bytes_per_s,
             )
             for number in range(1, len(self.gflops) + 1)
         )
         network = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
-        return training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
+        problem = training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
+        return replace(problem, fill=fill_of(self.dataset()[0], self.recipe))
+
+    def dataset(self) -> tuple[Manifest, dict[str, bytes]]:
+        """Return the manifest of the dataset, and those of its store objects that the orchestrator reads."""
+        return chat_dataset(self.lengths) if self.lengths else (dataset(self.context, self.recipe.batch_size), {})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,12 +225,13 @@ class ScaleWorld(Driver):
         self._setting = setting
         self._clock = clock
         problem = setting.problem()
-        self._sizes = CostModel(problem.network, setting.recipe, costs_of(problem))
+        self._sizes = CostModel(problem.network, setting.recipe, costs_of(problem), setting.lengths)
         self._lines = SharedBandwidth(self, round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s))
         columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))
         self.data = ThrottledDataService(self, self.store, self.network, columns, self._lines)
         self.data.on_carried = self._carried
-        self._manifest = dataset(setting.context, setting.recipe.batch_size)
+        self._manifest, shards = setting.dataset()
+        self.store.objects |= shards
         if setting.recipe.lora is not None:
             self.store.objects |= releases.of_real_size(
                 BASE, analyse(setting.definition), BASE, self._manifest.tokenizer
@@ -229,7 +239,7 @@ class ScaleWorld(Driver):
         self._workers: dict[str, _Worker] = {}
         self._times: dict[int, _StepTimes] = {}
         self._done_us: list[int] = []
-        """Time at which each step was reported to the client."""
+        """Time at which each step was reported to the client, and after them the session's end."""
         self._counts: Counter[str] = Counter()
         self._sent: Counter[str] = Counter()
         self._opened_us: dict[str, int] = {}
@@ -241,11 +251,8 @@ class ScaleWorld(Driver):
 
     def measure(self, steps: int, patience_s: float) -> ScaleResult:
         """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
-        self.start(self._orchestrator)
+        self._start()
         admitted = self._setting.admitted()
-        for number in range(len(self._setting.gflops)):
-            self.after(self.random.randrange(_JOINING_US), partial(self._join, number))
-        self.after(2 * _JOINING_US, self._train)
         while not self._done_us or len(self._opened_us) < admitted:
             self._run_to(len(self._done_us) + 1, patience_s)
         first = len(self._done_us)
@@ -256,7 +263,7 @@ class ScaleWorld(Driver):
         return ScaleResult(
             start_s=(done_us[0] - 2 * _JOINING_US) / 1e6,
             step_s=tuple((end - begin) / 1e6 for begin, end in pairwise(done_us)),
-            tokens_per_s=steps * setting.recipe.batch_size * setting.context / seconds,
+            tokens_per_s=steps * setting.recipe.batch_size * fmean(setting.lengths or [setting.context]) / seconds,
             phases_s=self._phases_s(range(first + 1, first + 1 + steps)),
             sent_bytes={kind: size / steps / len(setting.gflops) for kind, size in sorted(self._sent.items())},
             orchestrator_cores=self._orchestrator_s / seconds,
@@ -266,6 +273,18 @@ class ScaleWorld(Driver):
             founder_bytes=self._founder_bytes,
             audits=self._counts["audited"],
         )
+
+    def finish(self, patience_s: float) -> float:
+        """Simulate the whole session, and return its seconds up to the last checkpoint. Raises :class:`Violation` as :meth:`measure` does."""
+        self._start()
+        self._run_to(self._setting.recipe.steps + 1, patience_s)
+        return (self._done_us[-1] - 2 * _JOINING_US) / 1e6
+
+    def _start(self) -> None:
+        self.start(self._orchestrator)
+        for number in range(len(self._setting.gflops)):
+            self.after(self.random.randrange(_JOINING_US), partial(self._join, number))
+        self.after(2 * _JOINING_US, self._train)
 
     def _run_to(self, step: int, patience_s: float) -> None:
         done_us, patience_us = self._done_us, round(1e6 * patience_s)
@@ -330,7 +349,8 @@ class ScaleWorld(Driver):
 
     def _equip(self, process: Process) -> None:
         executor = CostModelExecutor(process, self._sizes)
-        self._workers[process.name] = _Worker(executor, _Queue(process.capabilities.threads), _Queue(1))
+        lanes = 1 if self._sizes.costs.all_threads else process.capabilities.threads
+        self._workers[process.name] = _Worker(executor, _Queue(lanes), _Queue(1))
 
     def _died(self, process: Process, slow: bool) -> None:
         self.data.died(process)
@@ -363,11 +383,11 @@ class ScaleWorld(Driver):
     def _on_event(self, record: Any) -> None:
         if not isinstance(record, m.EventRecord):
             return
-        if record.kind in LAST_KINDS:
+        if record.kind in LAST_KINDS and record.kind != Finished.kind:
             raise Violation("LiveAndCalm", f"the session is {record.kind}: {json.loads(record.data)}")
         event = parse(record.kind, record.data)
         self._counts["placements"] += isinstance(event, Placed)
-        if isinstance(event, StepDone) and event.step > len(self._done_us):
+        if isinstance(event, Finished) or (isinstance(event, StepDone) and event.step > len(self._done_us)):
             self._done_us.append(self.now_us)
 
     # --- events and effects --------------------------------------------------------------------------------

@@ -12,6 +12,8 @@ from dcnr.orchestrator.placement.units import Unit, UnitLink
 
 KERNEL_SHARE = 0.4
 """Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
+INT8_KERNEL_SHARE = 0.96
+"""The same for the kernels that train on an int8 base (measured with SmolLM2-1.7B on two AVX2 cores, which announce 180 GFLOP/s)."""
 FRAME_S = 2e-5
 """Time to send a tensor between stages, besides that for its bytes. Latency does not count, because pipelining hides it. The processor time
 is higher, 1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
@@ -46,6 +48,7 @@ def need_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> int:
 def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
     """The model's groups of VNodes that must share a PNode, sized for each of ``windows`` (numbers of microbatches in flight)."""
     network = problem.network
+    share = INT8_KERNEL_SHARE if network.int8_base else KERNEL_SHARE
     by_window: dict[int, list[Unit]] = {window: [] for window in windows}
     for groups in network.placement_units():
         vnodes = tuple(v for g in groups for v in network.groups[g].vnodes if problem.only is None or v in problem.only)
@@ -57,7 +60,7 @@ def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
                 units.append(
                     Unit(
                         vnodes=vnodes,
-                        gflop=work / (1e9 * KERNEL_SHARE),
+                        gflop=work / (1e9 * share),
                         alone_bytes=size,
                         held_bytes=size - need.transient,
                         transient_bytes=need.transient,

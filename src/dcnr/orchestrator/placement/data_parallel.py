@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
-from dcnr.model.memory import mb
+from dcnr.model.int8_memory import recomputed_bytes
+from dcnr.model.memory import RECOMPUTED_WORK, mb
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
@@ -49,6 +50,19 @@ class ModelCosts:
     """Work per microbatch: forward, backward, and quantizing and adding the gradient."""
     batched: bool = False
     """Whether a GPU computes several microbatches in one batch, as it does with LoRA."""
+    all_threads: bool = False
+    """Whether all threads of a PNode compute one microbatch, as they do with an int8 base."""
+    recomputed_gflop: float = 0.0
+    """The share of ``microbatch_gflop`` that activation checkpointing costs. A PNode with ``recomputed_bytes`` to spare saves it."""
+    recomputed_bytes: float = 1.0
+
+    def microbatch_s(self, gflops: float, threads: int, spare_bytes: int = 0, size: float = 1.0) -> float:
+        """Seconds for a microbatch on a PNode whose ``threads`` share ``gflops``. ``size``: its tokens as a multiple of the mean."""
+        if not self.all_threads:
+            return self.microbatch_gflop * threads / gflops
+        kept = min(max(spare_bytes, 0) / (size * self.recomputed_bytes), 1.0)
+        passes_gflop = size * (self.microbatch_gflop - self.quantizing_gflop - kept * self.recomputed_gflop)
+        return (passes_gflop + self.quantizing_gflop * threads) / gflops  # One thread quantizes.
 
     @property
     def quantizing_gflop(self) -> float:
@@ -84,9 +98,22 @@ class ModelCosts:
 def costs_of(problem: Problem) -> ModelCosts:
     values = shards.trained_values(problem.network)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
-    return ModelCosts(
+    costs = ModelCosts(
         values=values, bits=problem.gradient_bits, microbatch_gflop=gflop, batched=bool(problem.network.frozen)
     )
+    if not problem.network.int8_base:
+        return costs
+    return replace(
+        costs,
+        all_threads=True,
+        recomputed_gflop=RECOMPUTED_WORK * forward_gflop(problem),
+        recomputed_bytes=max(problem.fill.tokens * recomputed_bytes(problem.network, rows=problem.rows), 1.0),
+    )
+
+
+def forward_gflop(problem: Problem) -> float:
+    """The work of a microbatch's forward pass."""
+    return sum(unit.gflop for unit in units_of(replace(problem, training=False), [1])[1])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +143,7 @@ class StepEstimator:
     the others too, without their audits."""
 
     def __init__(self, problem: Problem, placement: Placement, *, untrusted: bool = False) -> None:
-        self._costs = costs_of(problem)
+        self._costs, self._longest = costs_of(problem), problem.fill.longest
         self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
         updaters = (*dict.fromkeys(placement.spots.values()), *placement.standbys.values())
         everything = tuple(problem.network.vnodes)
@@ -137,13 +164,17 @@ class StepEstimator:
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
         self._least_bytes = {one.peer: updating if one.peer in updaters else need for one in here.values()}
+        spare = {peer: max(one.memory_bytes - self._least_bytes[peer], 0) for peer, one in here.items()}
         self.threads = {
-            one.peer: min(1 + max(one.memory_bytes - self._least_bytes[one.peer], 0) // self._thread_bytes, one.threads)
-            for one in here.values()
+            peer: 1 if self._costs.all_threads else min(1 + spare[peer] // self._thread_bytes, one.threads)
+            for peer, one in here.items()
         }
-        """Number of microbatches that each PNode computes at once: one per thread, as far as its memory allows."""
+        """Number of microbatches that each PNode computes at once: one per thread as far as its memory allows, or one with an int8 base."""
         self._lanes = {
-            peer: (self._costs.microbatch_gflop * one.threads / one.gflops, self.threads[peer])
+            peer: (
+                self._costs.microbatch_s(one.gflops, one.threads, spare[peer] - LIMITS.pnode_overhead_bytes),
+                self.threads[peer],
+            )
             for peer, one in here.items()
         }
         """For each PNode, the seconds per microbatch, and how many it computes at once."""
@@ -185,7 +216,7 @@ class StepEstimator:
     def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
         costs, pnodes = self._costs, self._pnodes[:count]
-        # A microbatch has one thread, and so have the update and the coding of shards.
+        # The update and the coding of shards have one thread.
         speeds = [one.gflops / one.threads for one in pnodes]
         lanes = [self._lanes[one.peer] for one in pnodes]
         # Bisect for the shortest time in which the PNodes compute all microbatches, each thread an integer number of them.
@@ -200,6 +231,7 @@ class StepEstimator:
         for seconds, threads in lanes:
             shares.append(min(left, threads * int(high / seconds + 1e-9)))
             left -= shares[-1]
+        high = max(high, self._longest * min(lanes)[0])
         updaters = pnodes[: self._updaters]
         few = len(pnodes) <= LIMITS.direct_senders_most
         sums_s, sums_bytes = (self._direct if few else self._tree_reduction)(pnodes, shares)
@@ -249,7 +281,10 @@ class StepEstimator:
         if not others:
             return 0.0, 0
         first, passing = (sum(one.link_bytes_per_s for one in some) for some in (updaters, pnodes))
-        return size / min(first, passing / len(others), *map(_download_speed, others)), size * len(others)
+        seconds = size / min(first, passing / len(others), *map(_download_speed, others))
+        # The last shard still has to be passed on, and each hop doubles the PNodes that have it.
+        hops = math.log2(len(pnodes) / len(updaters))
+        return seconds + hops * size / self._shards / (passing / len(pnodes)), size * len(others)
 
     def worthwhile(self, alone_s: float, least: int) -> int:
         """The smallest number of microbatches, ``least`` or twice, four times, ... as many, with which several PNodes are faster than
@@ -273,7 +308,7 @@ def step_estimator(problem: Problem, gradient_bits: int, *, untrusted: bool = Fa
 def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> float:
     """Predicts how many times as fast a session would be with ``--exact mixed``; 0 = not clearly faster, or
     the session cannot be mixed. ``pipeline_s`` is its step time if it is a pipeline, else 0."""
-    if problem.mixed or problem.twins or why_not_mixed(problem.network):
+    if problem.mixed or problem.twins or problem.network.int8_base or why_not_mixed(problem.network):
         return 0.0
     features = (*(name for name in problem.features if name != PORTABLE), MIXED)
     bits = problem.gradient_bits or MIXED_GRADIENT_BITS

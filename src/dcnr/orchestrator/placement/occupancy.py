@@ -13,8 +13,8 @@ def idle_cores(recipe: Recipe, threads: Collection[int]) -> str:
     count, batch, cores = recipe.microbatches, recipe.batch_size, sum(threads)
     if count >= cores:
         return ""
-    idle = f"{cores - count} of {cores} cores"
-    if count < len(threads):
+    idle = f"{cores - count} of {cores} {'PNodes' if recipe.int8_base else 'cores'}"
+    if count < len(threads) and not recipe.int8_base:
         idle += f", and at least {len(threads) - count} of {len(threads)} PNodes,"
     remedies = []
     if batch > count:
@@ -24,5 +24,6 @@ def idle_cores(recipe: Recipe, threads: Collection[int]) -> str:
         remedies.append(f"--batch-size {cores} --microbatches {cores} occupies all, with fewer and larger steps")
     if count < max(threads):
         remedies.append("--gradient-bits 0 trains as a pipeline, in which all threads of a PNode share a microbatch")
-    stay = "stays" if cores - count == 1 and count >= len(threads) else "stay"
-    return f"{idle} {stay} idle, because a step has {count} microbatch{'es' * (count > 1)} and each has one thread: {'; '.join(remedies)}"
+    stay = "stays" if cores - count == 1 and (count >= len(threads) or recipe.int8_base) else "stay"
+    cause = f"a step has {count} microbatch{'es' * (count > 1)} and each has one {'PNode' if recipe.int8_base else 'thread'}"
+    return f"{idle} {stay} idle, because {cause}: {'; '.join(remedies)}"

@@ -41,6 +41,11 @@ async def plan(effects: Effects, problem: Problem) -> Placement | str:
     return answer
 
 
+def _fill_key(record: Record) -> tuple[DatasetId, int, bool]:
+    """What decides the padding of a session's microbatches: their dataset, their examples, and whether the int8 kernels compute them."""
+    return record.dataset, record.recipe.rows, record.recipe.int8_base
+
+
 @dataclass(slots=True, kw_only=True, eq=False)
 class _QueuedSession:
     """A session that waits for its placement to be computed."""
@@ -58,8 +63,8 @@ class Planner:
         self._effects = effects
         self._servers: dict[DatasetId, tuple[str, ...]] = {}
         """The web servers of each remote dataset, from which PNodes may read it directly."""
-        self._fills: dict[tuple[DatasetId, int], Fill] = {}
-        """What remains after trimming the padding, by chat dataset and examples per microbatch."""
+        self._fills: dict[tuple[DatasetId, int, bool], Fill] = {}
+        """What remains after trimming the padding, by :func:`_fill_key`."""
         self._to_place: list[_QueuedSession] = []
         self._placing = False
         """Whether a placement for a waiting session is being computed."""
@@ -135,7 +140,7 @@ class Planner:
             problem = self._without_newcomers(problem, record.recipe, percent)
         servers = self._servers.get(record.dataset, ())
         readers = frozenset(peer for peer, node in here if can_read(node.capabilities.data_from, servers))
-        return replace(problem, readers=readers, fill=self._fills.get((record.dataset, record.recipe.rows), Fill()))
+        return replace(problem, readers=readers, fill=self._fills.get(_fill_key(record), Fill()))
 
     def _without_newcomers(self, problem: Problem, recipe: Recipe, percent: int) -> Problem:
         """Sybil defense: caps the memory of PNodes that are neither trusted nor proven, so that together they hold at most ``percent`` of a
@@ -169,4 +174,4 @@ class Planner:
             manifest = None  # The error is reported when the examples are read.
         self._servers[dataset] = () if manifest is None or manifest.origin is None else manifest.origin.servers
         if recipe.trim_padding:
-            self._fills[dataset, recipe.rows] = fill_of(manifest, recipe)
+            self._fills[_fill_key(record)] = fill_of(manifest, recipe)

@@ -32,7 +32,8 @@ class Candidate:
     gflops: float
     memory_bytes: int
     threads: int = 1
-    """Number of the PNode's compute threads, which share ``gflops``. In data-parallel training, each computes a microbatch of its own."""
+    """Number of the PNode's compute threads, which share ``gflops``. In data-parallel training without an int8 base, each computes a
+    microbatch of its own."""
     link_bytes_per_s: float = LINK_BYTES_PER_S
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = not compared."""
@@ -110,6 +111,8 @@ class Fill:
     tokens: float = 1.0
     targets: float = 1.0
     """Fraction of the positions that have a target. Only these are computed by a loss, and by an output head that is fused with it."""
+    longest: float = 1.0
+    """With an int8 base, the tokens of a step's longest microbatch as a multiple of the mean."""
 
 
 def fill_of(manifest: Manifest | None, recipe: Recipe) -> Fill:
@@ -119,9 +122,16 @@ def fill_of(manifest: Manifest | None, recipe: Recipe) -> Fill:
     examples = manifest.rows("train", 0)
     positions = max(examples * manifest.chat_length, 1)
     mean = manifest.chat.tokens / positions
-    # A microbatch is as long as its longest example. With an exponential tail of lengths, that grows with the logarithm of their number.
-    longer = min(math.log(recipe.rows) / math.log(max(examples, 2)), 1.0)
-    return Fill(tokens=mean + (1 - mean) * longer, targets=manifest.chat.answer_tokens / positions)
+    targets = manifest.chat.answer_tokens / positions
+
+    def longest_of(count: int) -> float:
+        # With an exponential tail of lengths, the longest example grows with the logarithm of their number.
+        return mean + (1 - mean) * min(math.log(count) / math.log(max(examples, 2)), 1.0)
+
+    if recipe.int8_base and recipe.gradient_bits:  # The kernels do not pad the microbatches of a whole model.
+        longest = 1 + (longest_of(recipe.batch_size) / mean - 1) / recipe.rows if mean else 1.0
+        return Fill(tokens=mean, targets=targets, longest=longest)
+    return Fill(tokens=longest_of(recipe.rows), targets=targets)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

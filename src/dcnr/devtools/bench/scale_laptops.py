@@ -1,0 +1,83 @@
+"""The first part of ``dcnr bench scale --lora``: simulated laptops on home connections fine-tune a model from start to end, with the recipe
+of ``dcnr train``. Their times are compared with each other and with those of ``dcnr plan``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+from dcnr.client.defaults import DataSize
+from dcnr.client.train_options import TrainOptions
+from dcnr.config import LIMITS
+from dcnr.devtools.bench import scale_simulated as scenario
+from dcnr.devtools.bench.harness import Figure
+from dcnr.devtools.sim.scale import ScaleWorld
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.lora import INT8, LoRA
+from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
+from dcnr.planning.session import session_forecast
+from dcnr.planning.training import plan_training
+
+CONFIG: dict[str, Any] = {
+    "model_type": "llama",
+    "hidden_size": 2048,
+    "num_hidden_layers": 24,
+    "num_attention_heads": 32,
+    "num_key_value_heads": 32,
+    "intermediate_size": 8192,
+    "vocab_size": 49_152,
+    "tie_word_embeddings": True,
+    "max_position_embeddings": 8192,
+    "rms_norm_eps": 1e-5,
+}
+"""The shape of SmolLM2-1.7B."""
+LENGTHS, EPOCHS = (320,) * 300, 3
+"""The tokens of each example, and the passes over them."""
+LAPTOPS, CORES, MEMORY_BYTES = 10, 4, 6 << 30
+CORE_GFLOPS = 90.0
+"""What a core announces of the machine on which the speed of the int8 kernels was measured."""
+MINUTES_GOAL, PLAN_GOAL = 75.0, 0.2
+SPEEDUP_GOALS = {None: 2.0, 32: 4.0}
+"""For each ``--batch-size``, how many times as fast as one laptop all are to be."""
+
+
+def measure(definition: Definition, laptops: int) -> Iterator[Figure]:
+    """Yield the time of so many ``laptops`` that have the base model, their speedups, and the largest error of the plans."""
+    errors = {}
+    for batch_size, goal in SPEEDUP_GOALS.items():
+        times = {count: minutes(definition, count, batch_size) for count in (1, laptops)}
+        label = f"batch_{batch_size or 'default'}"
+        errors |= {f"{count}_{label}": round(planned / found - 1, 3) for count, (found, planned) in times.items()}
+        (alone, _), (together, planned) = times[1], times[laptops]
+        against = f"{laptops} simulated laptops, {len(LENGTHS)} examples, {EPOCHS} epochs, {label.replace('_', ' ')}"
+        yield scenario.figure_of(
+            f"laptops_{label}", together, "min", against, planned=round(planned, 1), at_most=MINUTES_GOAL
+        )
+        against = f"one laptop, which takes {alone:.0f} min"
+        yield scenario.figure_of(f"laptops_of_one_{label}", alone / together, "ratio", against, at_least=goal)
+    against = "the simulated times: the largest relative error of `dcnr plan`"
+    yield scenario.figure_of(
+        "laptops_plan", max(map(abs, errors.values())), "ratio", against, samples=errors, at_most=PLAN_GOAL
+    )
+
+
+def minutes(definition: Definition, count: int, batch_size: int | None) -> tuple[float, float]:
+    """Return the duration of the session on ``count`` laptops: simulated, and as ``dcnr plan`` predicts it."""
+    options = TrainOptions("", "", lora=LoRA(base_precision=INT8), epochs=EPOCHS, batch_size=batch_size)
+    setting = replace(
+        scenario.homes(1, 1),
+        definition=definition,
+        context=max(LENGTHS),
+        lengths=LENGTHS,
+        gflops=(CORES * CORE_GFLOPS,) * count,
+        thread_gflops=CORE_GFLOPS,
+        memory_bytes=MEMORY_BYTES - LIMITS.pnode_overhead_bytes,
+        base_cached=True,
+    )
+    manifest, _ = setting.dataset()
+    data = PlannedData(size=DataSize.of(manifest, 0), manifest=manifest)
+    setting = replace(setting, recipe=planned_recipe(options, data))
+    plan = plan_training(PlannedModel(written=analyse(definition)), data, options, setting.problem().candidates)
+    return ScaleWorld(setting, 0).finish(scenario.PATIENCE_S) / 60, session_forecast(plan)["total_s"] / 60
