@@ -14,10 +14,12 @@ from functools import cached_property
 from typing import Any, Protocol
 
 import numpy as np
-from torch import Tensor, bfloat16
+import torch
+from torch import Tensor
 
 from dcnr.compute.backend import from_array
 from dcnr.compute.data_parallel.whole_model import ForwardPass, WholeModel
+from dcnr.compute.engine import Engines, load_state
 from dcnr.compute.library import valid_targets
 from dcnr.compute.state import VNodeState
 from dcnr.data.tables.prepare import column_array
@@ -27,6 +29,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, as_written, rewritten
+from dcnr.qlora.engines import int8_engines
 from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly
 from dcnr.session.columns import applied, choose, reading
 from dcnr.session.dataset import Column, listed
@@ -83,6 +86,7 @@ class Trainer:
     ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analyzed model. ``rewrites`` and those of the
     recipe, such as LoRA, are applied as for a new session. ``placement`` maps VNodes to hosts; it only decides how kernel groups are joined
     into segments, and never changes a bit. To compare bits with a PNode's, first call :func:`dcnr.compute.environment.prepare`.
+    ``engines`` compute a recipe with an int8 base; by default on one thread.
     """
 
     def __init__(
@@ -93,6 +97,7 @@ class Trainer:
         *,
         placement: Mapping[VNodeId, str] | None = None,
         rewrites: Sequence[str] = TRAINING,
+        engines: Engines | None = None,
     ) -> None:
         """Raises :class:`~dcnr.errors.InvalidNetwork`, :class:`InvalidData` if there are fewer rows than a batch needs, and
         :class:`UsageError` for a model without cost or a delay that is not supported."""
@@ -106,12 +111,18 @@ class Trainer:
         self._rows: RowSource = self._array_rows(data) if isinstance(data, Mapping) else data
         if self._rows.total < recipe.batch_size:
             raise InvalidData(f"found {self._rows.total} rows, expected at least a batch of {recipe.batch_size}")
-        self._whole = WholeModel(self.network, recipe, placement)
+        self._whole = WholeModel(self.network, recipe, placement, engines or int8_engines(1))
 
     @cached_property
     def _states(self) -> dict[VNodeId, VNodeState]:
         """The state of each VNode with parameters. It is drawn from the seed at its first use, unless weights were loaded before."""
-        return {v: VNodeState.initial(self.network, self.recipe, v, training=True) for v in self._whole.holders}
+        return self._loaded({}, begin=True)
+
+    def _loaded(self, objects: Mapping[VNodeId, bytes], *, begin: bool) -> dict[VNodeId, VNodeState]:
+        return {
+            vnode: load_state(self.network, self.recipe, vnode, objects.get(vnode), self._whole.engines, begin=begin)
+            for vnode in self._whole.holders
+        }
 
     def step(self) -> StepResult:
         """Train one step."""
@@ -160,12 +171,15 @@ class Trainer:
         return step_loss([(loss,) for loss in passed.losses], self._weights)
 
     def state_dict(self) -> dict[str, np.ndarray[Any, Any]]:
-        """Weights by ``<node id>.<name>``, as in the file. A tied weight appears once, at its holder. bfloat16 becomes float32."""
+        """Weights by ``<node id>.<name>``, as in the file. A tied weight appears once, at its holder. bfloat16 becomes float32. Of a
+        model with an int8 base, only the adapters are returned."""
         run = {
-            f"{vnode}.{name}": (tensor.float() if tensor.dtype == bfloat16 else tensor).numpy().copy()
+            f"{vnode}.{name}": np.asarray(tensor.float() if tensor.dtype is torch.bfloat16 else tensor).copy()
             for vnode, state in self._states.items()
             for name, tensor in state.parameters.items()
         }
+        if self.network.int8_base:
+            return run
         return as_written(self.network, run, lambda tensor, first, last: tensor[first:last])
 
     def state_objects(self) -> dict[VNodeId, bytes]:
@@ -176,21 +190,13 @@ class Trainer:
         """Start with the weights of a release's or another session's objects, and a new optimizer state. Missing LoRA adapters follow
         from the seed. Raises :class:`UsageError` if another is missing, and :class:`~dcnr.errors.ComputeError` for one of another model."""
         self._expect({*objects, *self.network.adapter_vnodes})
-        self._states = {
-            vnode: VNodeState.begin(self.network, self.recipe, vnode, objects[vnode], training=True)
-            if vnode in objects
-            else VNodeState.initial(self.network, self.recipe, vnode, training=True)
-            for vnode in self._whole.holders
-        }
+        self._states = self._loaded(objects, begin=True)
         self.steps_done = 0
 
     def load_states(self, step: int, objects: Mapping[VNodeId, bytes]) -> None:
         """Continue after ``step`` from all objects that a checkpoint names. Raises the same errors as :meth:`load_weights`."""
         self._expect(objects)
-        self._states = {
-            vnode: VNodeState.load(self.network, self.recipe, vnode, objects[vnode], training=True)
-            for vnode in self._whole.holders
-        }
+        self._states = self._loaded(objects, begin=False)
         self.steps_done = step
 
     def _expect(self, given: Iterable[VNodeId]) -> None:

@@ -47,6 +47,9 @@ class Shelf:
             raise ComputeError("not in the home")
         return self.objects[session, sha256]
 
+    def cached(self, sha256):
+        return ""
+
     def write(self, session, data):
         sha256 = hashlib.sha256(data[:]).hexdigest()
         self.objects[session, sha256] = data[:]

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import dcnr
-from dcnr.compute import state
+from dcnr.compute import random_tensors
 from dcnr.errors import ComputeError, UsageError
 from dcnr.model.graph import canonical_json
 from dcnr.oracle import Trainer
@@ -70,8 +70,10 @@ def test_a_version_covers_the_base_which_must_be_named():
 
 
 def test_the_oracle_draws_only_the_adapters_from_the_seed(monkeypatch):
-    drawn, initial = set(), state.initial
-    monkeypatch.setattr(state, "initial", lambda spec, **given: drawn.add(given["vnode"]) or initial(spec, **given))
+    drawn, initial = set(), random_tensors.initial
+    monkeypatch.setattr(
+        random_tensors, "initial", lambda spec, **given: drawn.add(given["vnode"]) or initial(spec, **given)
+    )
     oracle = Trainer(BASE.definition, replace(RECIPE, lora=dcnr.LoRA()), token_rows())
     oracle.load_weights(OBJECTS)
     assert drawn == oracle.network.adapter_vnodes == set(oracle.state_objects())

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from dcnr.compute import library
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.library import LIBRARY, valid_targets
-from dcnr.compute.philox import fixed_pattern
+from dcnr.compute.random_tensors import fixed_pattern
 from dcnr.ids import VNodeId
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import DTYPE_OF, Call, Example, Settings, TensorSpec, compute_dtype

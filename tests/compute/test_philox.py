@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from dcnr.compute.philox import dropout_mask, normal
+from dcnr.compute.random_tensors import dropout_mask, normal
 from dcnr.ids import VNodeId
 
 NODE = VNodeId("drop")

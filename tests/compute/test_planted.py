@@ -25,20 +25,20 @@ PLANTED = {
     ),
     "a width is taken from the running step": (
         QuantizedGradients._add,
-        "self.forms[name] = gradient.shape, gradient.dtype",
-        "self.forms[name] = gradient.shape, gradient.dtype; self.scales[name].fill_(values.abs().max() / 127)",
+        "self.numbers[name] = np.zeros(values.shape, np.int32)",
+        "self.numbers[name] = np.zeros(values.shape, np.int32); self.scales[name][:] = abs(values).max() / 127",
         grouping,
     ),
     "NaN in one microbatch is cast to a whole number": (
         QuantizedGradients._add,
-        "finite &= math.isfinite(values[rows].sum().item())",
-        "pass",
+        "not self._arithmetic.is_finite(values[rows])",
+        "False",
         tests.test_one_microbatch_that_is_not_finite_ends_the_session_here,
     ),
     "an update changes the weights that the next step is reading": (
         VNodeState._changing,
-        "self._tensors[key] = newest.data\n            newest.data = newest.clone()".replace("\n    ", "\n"),
-        "self._tensors[key] = newest.clone()",
+        "self._tensors[newest] = _copy(self._tensors[key], self._arithmetic)",
+        "self._tensors[key] = _copy(self._tensors[key], self._arithmetic)",
         lambda: tests.test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(pytest.MonkeyPatch()),
     ),
 }

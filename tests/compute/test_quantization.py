@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
+from dcnr.compute import torch_arithmetic
 from dcnr.compute.quantization import QuantizedGradients, Quantizer
 from dcnr.compute.state import VNodeState
 from dcnr.ids import VNodeId
@@ -27,7 +28,7 @@ def made(bits: int = 8, rows: int = 6, microbatches: int = MICROBATCHES) -> tupl
     """Of a tied matrix, with its widths."""
     width = torch.zeros(rows)
     recipe = Recipe(steps=9, batch_size=microbatches, microbatches=microbatches, gradient_bits=bits)
-    return Quantizer(recipe, ME, (ME, HEAD), {"weight": width}), width
+    return Quantizer(recipe, ME, (ME, HEAD), {"weight": width}, torch_arithmetic), width
 
 
 def gradients(seed: int, scale: float = 1e-3, rows: int = 6, columns: int = 50) -> list[Tensor]:
@@ -81,7 +82,7 @@ def test_every_order_and_grouping_has_the_same_sum(
         add(parts[group], microbatch, use, found[use][microbatch])
     for kind in ("numbers", "squares"):
         sums = [getattr(part, kind)["weight"] for part in parts if getattr(part, kind)]
-        assert torch.equal(torch.stack(sums).sum(0), getattr(whole, kind)["weight"])
+        assert np.array_equal(np.sum(sums, 0), getattr(whole, kind)["weight"])
 
 
 @pytest.mark.parametrize(("bits", "most"), [(8, 0.08), (16, 0.0003)])
@@ -159,7 +160,7 @@ def test_the_sum_of_the_largest_values_has_room(microbatches: int) -> None:
     for microbatch in range(min(microbatches, 8)):
         for use in (ME, HEAD):
             add(sums, microbatch, use, huge)
-    numbers = sums.numbers["weight"].to(torch.int64) * microbatches // min(microbatches, 8)
+    numbers = sums.numbers["weight"].astype(np.int64) * microbatches // min(microbatches, 8)
     assert (numbers > 0).all()
     assert (numbers < 2**31).all()
     assert (sums.total(())["weight"] > 0).all()

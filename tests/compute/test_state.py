@@ -122,11 +122,11 @@ def test_weights_of_bf16_are_updated_in_float32_and_rounded_once(name: str) -> N
 
 def test_a_cast_weight_follows_its_update() -> None:
     state = VNodeState.initial(analyse(gpt()), _recipe(OPTIMIZERS["adamw"]), ATTENTION, training=True)
-    first = state.weight("q.weight", torch.bfloat16)
-    assert state.weight("q.weight", torch.bfloat16) is first
-    assert state.weight("q.weight", torch.float32).data_ptr() == state.parameters["q.weight"].data_ptr()
+    first = state.reader(training=False)("q.weight", torch.bfloat16)
+    assert state.reader(training=False)("q.weight", torch.bfloat16) is first
+    assert state.reader(training=False)("q.weight", torch.float32).data_ptr() == state.parameters["q.weight"].data_ptr()
     _step(state, 1)
-    second = state.weight("q.weight", torch.bfloat16)
+    second = state.reader(training=False)("q.weight", torch.bfloat16)
     assert torch.equal(second, state.parameters["q.weight"].bfloat16())
     assert not torch.equal(first, second)
 

@@ -7,7 +7,8 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.compute.weight_gradients import DeferringFunctional, Gradients
+from dcnr.compute.gradients import Gradients
+from dcnr.compute.weight_gradients import DeferringFunctional
 from dcnr.ids import VNodeId
 
 USE = VNodeId("use")

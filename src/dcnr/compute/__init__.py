@@ -1,1 +1,1 @@
-"""Training arithmetic in torch. Import and call :mod:`dcnr.compute.environment` before torch is imported."""
+"""Training arithmetic, in torch or, for an int8 base, in NumPy. Import and call :mod:`dcnr.compute.environment` before torch is imported."""

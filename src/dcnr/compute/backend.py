@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from dcnr.compute.tensors import view as view
 from dcnr.errors import ComputeError
 
 DTYPES: dict[str, torch.dtype] = {
@@ -39,14 +40,6 @@ class TorchBackend:
     def view(self, tensor: Any) -> memoryview:
         """The tensor's bytes, writable, without a copy; the tensor must be contiguous."""
         return view(tensor)
-
-
-def view(tensor: Tensor) -> memoryview:
-    """Returns a writable view of a contiguous tensor's bytes, without a copy. The view keeps the tensor's memory alive."""
-    assert tensor.is_contiguous(), "only contiguous tensors have a byte view"
-    array = tensor.detach().reshape(-1).view(torch.uint8).numpy()
-    data: memoryview = array.data
-    return data
 
 
 def canonical(tensor: Tensor) -> Tensor:

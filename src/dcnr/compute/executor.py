@@ -1,8 +1,9 @@
-"""Runs compute tasks (:mod:`dcnr.pnode.tasks`) with torch on the calling thread."""
+"""Runs compute tasks (:mod:`dcnr.pnode.tasks`) on the calling thread. The tensors in the table are torch's, also with an int8 base."""
 
 from __future__ import annotations
 
 import hashlib
+import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,12 +13,14 @@ from weakref import WeakKeyDictionary
 import torch
 from torch import Tensor
 
-from dcnr.compute import environment
+# Loaded here, so that the first session does not wait for them.
+from dcnr.compute import environment, segment_program, torch_arithmetic  # noqa: F401
 from dcnr.compute.backend import NAMES, view
 from dcnr.compute.deviation import deviation
-from dcnr.compute.segment_program import Parameters, Saved, SegmentProgram
+from dcnr.compute.engine import Engines, load_state, no_engines, program_of
+from dcnr.compute.gradients import Gradients
+from dcnr.compute.program import Parameters, Program
 from dcnr.compute.state import VNodeState
-from dcnr.compute.weight_gradients import Gradients
 from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.machine import TensorRef
 from dcnr.model.network import Network, Segment
@@ -39,9 +42,9 @@ class TorchExecutor:
     Every task may raise :class:`~dcnr.errors.ComputeError`; then its partial results are dropped.
     """
 
-    def __init__(self, table: TensorTable) -> None:
-        self._table = table
-        self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], SegmentProgram] = {}
+    def __init__(self, table: TensorTable, engines: Engines = no_engines) -> None:
+        self._table, self._engines = table, engines
+        self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], Program] = {}
         self._deferred: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
         """Gradient accumulators with deferred matrix multiplications, oldest first. An entry vanishes when its VNode is dropped."""
         self._loaded = False
@@ -72,12 +75,14 @@ class TorchExecutor:
 
     def _load(self, task: t.Load) -> t.Loaded:
         self._loaded = True
-        if task.source is None:
-            state = VNodeState.initial(task.network, task.recipe, task.vnode, training=task.training)
+        network, recipe, vnode = task.network, task.recipe, task.vnode
+        if task.files:
+            assert task.written is not None
+            packed = self._engines().mapped(task.written, network, dict(task.files), math.inf)
+            state = VNodeState(network, recipe, vnode, {}, packed)
         else:
-            source = self._table.get(task.source)
-            make = VNodeState.begin if task.begin else VNodeState.load
-            state = make(task.network, task.recipe, task.vnode, source, training=task.training)
+            source = None if task.source is None else self._table.get(task.source)
+            state = load_state(network, recipe, vnode, source, self._engines, begin=task.begin, training=task.training)
         return t.Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
 
     def _forward(self, task: t.Forward) -> t.ForwardDone:
@@ -100,6 +105,7 @@ class TorchExecutor:
             deferred=task.recipe.weight_gradients == "step",
             results=task.results,
             top_k=task.top_k,
+            spare_bytes=task.spare_bytes,
         )
         return t.ForwardDone(
             outputs=put(self._table, done.outputs),
@@ -115,7 +121,7 @@ class TorchExecutor:
     def _backward(self, task: t.Backward) -> t.BackwardDone:
         begun = time.perf_counter()
         measures = tuple(TensorMeasure(norm=_norm(tensor)) for tensor in self._tensors(task.measured))
-        saved: Saved = self._table.get(task.saved)
+        saved = self._table.get(task.saved)
         weights = {vnode: state.gradients(task.step) for vnode, state in self._states(task.states)}
         try:
             grads = self._program(task.network, task.segment).backward(
@@ -179,13 +185,13 @@ class TorchExecutor:
             copies=tuple((vnode, self._table.put(state.state_object())) for vnode, state in self._states(task.states))
         )
 
-    def _program(self, network: Network, segment: Segment) -> SegmentProgram:
+    def _program(self, network: Network, segment: Segment) -> Program:
         key = (network.id, network.rewrites, segment)
         program = self._programs.get(key)
         if program is None:
             if len(self._programs) >= PROGRAMS_MOST:
                 del self._programs[next(iter(self._programs))]
-            program = self._programs[key] = SegmentProgram(network, segment)
+            program = self._programs[key] = program_of(network, segment, self._engines)
         return program
 
     def _states(self, states: t.States) -> list[tuple[VNodeId, VNodeState]]:
@@ -199,7 +205,7 @@ class TorchExecutor:
 
 
 def put(table: TensorTable, tensors: Sequence[Tensor]) -> tuple[TensorRef, ...]:
-    """Stores result tensors in the table, and returns their references with sha256 digests."""
+    """Stores result tensors, or views of result arrays, in the table, and returns their references with sha256 digests."""
     return tuple(
         TensorRef(
             handle=table.put(tensor),
@@ -207,7 +213,7 @@ def put(table: TensorTable, tensors: Sequence[Tensor]) -> tuple[TensorRef, ...]:
             dtype=NAMES[tensor.dtype],
             digest=hashlib.sha256(view(tensor)).hexdigest(),
         )
-        for tensor in tensors
+        for tensor in map(torch.as_tensor, tensors)
     )
 
 

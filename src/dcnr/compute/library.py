@@ -16,7 +16,7 @@ from torch.nn import functional
 
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.fanout import fan_out
-from dcnr.compute.philox import dropout_mask, fixed_pattern
+from dcnr.compute.random_tensors import dropout_mask, fixed_pattern
 from dcnr.model.node_type import (
     HEAD_CHUNK,
     LLAMA3_ROTATIONS,

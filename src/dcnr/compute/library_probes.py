@@ -18,7 +18,7 @@ from torch.nn import functional
 
 from dcnr.compute import optimizers
 from dcnr.compute.library import angles
-from dcnr.compute.philox import normal
+from dcnr.compute.random_tensors import normal
 from dcnr.ids import VNodeId
 
 _ROWS, _COLUMNS = 130, 67

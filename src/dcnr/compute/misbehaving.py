@@ -62,7 +62,7 @@ class MisbehavingExecutor:
             case t.Snapshot():
                 with self._put_back(task.states) as states:
                     for state in states:
-                        for parameter in state.parameters.values():
+                        for parameter in _weights(state):
                             parameter.add_(CORRUPTION)
                     done: t.SnapshotDone = self._executor.execute(task)
                     for _, copy in done.copies:
@@ -95,13 +95,18 @@ class MisbehavingExecutor:
     def _put_back(self, states: t.States) -> Iterator[list[VNodeState]]:
         """Context manager that restores the weights of ``states`` on exit."""
         vnodes: list[VNodeState] = [self._table.get(handle) for _, handle in states]
-        before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in vnodes]
+        before = [tensor.clone() for state in vnodes for tensor in _weights(state)]
         try:
             yield vnodes
         finally:
-            for state, weights in zip(vnodes, before, strict=True):
-                for name, tensor in weights.items():
-                    state.parameters[name].copy_(tensor)
+            now = (tensor for state in vnodes for tensor in _weights(state))
+            for tensor, earlier in zip(now, before, strict=True):
+                tensor.copy_(earlier)
+
+
+def _weights(state: VNodeState) -> list[Tensor]:
+    """Returns torch views of a state's weights, whose changes autograd does not notice."""
+    return [torch.as_tensor(parameter).data for parameter in state.parameters.values()]
 
 
 def _wrong(change: Tampering, right: Tensor, others: Sequence[Tensor], generator: torch.Generator) -> Tensor:

@@ -10,7 +10,7 @@ from torch.nn import functional
 
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.library import LIBRARY
-from dcnr.compute.philox import initial
+from dcnr.compute.random_tensors import initial
 from dcnr.errors import UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse

@@ -18,7 +18,7 @@ from torch import Tensor
 from dcnr.compute import portable
 from dcnr.compute.backend import DTYPES, view
 from dcnr.compute.library import LIBRARY
-from dcnr.compute.philox import normal
+from dcnr.compute.random_tensors import normal
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.node_type import DTYPE_OF, PRECISIONS, Call, Example, NodeType, TensorSpec, compute_dtype

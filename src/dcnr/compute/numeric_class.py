@@ -19,7 +19,7 @@ from dcnr.compute import optimizers
 from dcnr.compute import portable as portable_kernels
 from dcnr.compute.backend import view
 from dcnr.compute.library_probes import library_results
-from dcnr.compute.philox import normal
+from dcnr.compute.random_tensors import normal
 from dcnr.ids import VNodeId
 from dcnr.model.io import node_packages
 

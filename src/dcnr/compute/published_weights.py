@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
-import torch
-from torch import Tensor
-
+from dcnr.compute.gradients import Gradients
 from dcnr.compute.quantization import QuantizedGradients, Quantizer
-from dcnr.compute.weight_gradients import Gradients
+from dcnr.compute.tensors import Tensor
 
 
 class PublishedWeights:
     """Read-only view of a VNode's weights and quantization scales, valid until they are changed in place. Threads can share it."""
 
     def __init__(
-        self, weights: Mapping[str, Tensor], scales: Mapping[str, Tensor], quantizer: Quantizer | None
+        self,
+        weights: Mapping[str, Tensor],
+        scales: Mapping[str, Tensor],
+        quantizer: Quantizer | None,
+        packed: Any = None,
     ) -> None:
-        """``weights`` and ``scales`` are keyed by parameter. ``scales`` is empty unless gradients are quantized."""
-        # Unlike `detach`, this does not tell autograd when the original gets other memory and is changed there.
-        self.weights = {name: tensor.data for name, tensor in weights.items()}
-        self.scales = {name: tensor.data for name, tensor in scales.items()}
+        """``weights`` and ``scales`` are keyed by parameter. ``scales`` is empty unless gradients are quantized. A frozen VNode of an int8
+        base has no ``weights``, but what its engine has ``packed``."""
+        self.weights, self.scales, self.packed = weights, scales, packed
         self._quantizer = quantizer
-        self._cast: dict[tuple[str, torch.dtype], Tensor] = {}
+        self._cast: dict[tuple[str, Any], Tensor] = {}
 
-    def weight(self, name: str, dtype: torch.dtype) -> Tensor:
-        """A parameter in the dtype of a kernel. It is cast once, for all microbatches and nodes."""
+    def __call__(self, name: str, dtype: Any) -> Tensor:
+        """Returns a parameter in the torch dtype of a kernel. It is cast once, for all microbatches and nodes."""
         parameter = self.weights[name]
         if parameter.dtype == dtype:
             return parameter

@@ -2,6 +2,7 @@
 
 A scale (``width`` in stored objects) is a power of two, so multiplying and dividing by it is exact. Each row of a matrix has its own.
 Rounding is stochastic and unbiased, with random words that depend only on the seed, the step, the microbatch and the names.
+It works on NumPy views of the tensors. Only sums, whose order matters, are left to the model's :class:`~dcnr.compute.arithmetic.Arithmetic`.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
-import torch
-from torch import Tensor
 
 from dcnr.compute import philox
-from dcnr.compute.weight_gradients import DeferredMatmul, Gradients, Term
+from dcnr.compute.arithmetic import Arithmetic
+from dcnr.compute.gradients import DeferredMatmul, Gradients, Term
+from dcnr.compute.tensors import Array, Tensor
 from dcnr.ids import VNodeId
 from dcnr.session.recipe import Recipe
 
@@ -31,8 +32,7 @@ _EXPONENTS: Final = -100, 90
 _CHUNK: Final = 1 << 16
 """Number of elements that are quantized together, to stay in the cache. The random words depend on it, so it must never change."""
 
-_Array = np.ndarray[Any, Any]
-_Draw = Callable[[int, int], _Array]
+_Draw = Callable[[int, int], Array]
 """Function (first row, count) that returns the random words for the stochastic rounding of a chunk."""
 
 
@@ -44,91 +44,109 @@ def row_count(shape: Sequence[int]) -> int:
 class Quantizer:
     """Quantizes the gradients and weight updates of one VNode, and adapts its scales from step to step."""
 
-    def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], scales: Mapping[str, Tensor]) -> None:
+    def __init__(
+        self,
+        recipe: Recipe,
+        vnode: VNodeId,
+        uses: Sequence[VNodeId],
+        scales: Mapping[str, Tensor],
+        arithmetic: Arithmetic,
+    ) -> None:
         """``scales`` are the gradient scales by parameter, which are part of the VNode's state. 0 = no gradient has been seen yet."""
-        self._recipe, self._vnode, self._scales = recipe, vnode, scales
+        self._recipe, self._vnode, self._scales, self._arithmetic = recipe, vnode, scales, arithmetic
         self._count = recipe.microbatches * max(len(uses), 1)
 
     def gradients(self, step: int, scales: Mapping[str, Tensor] | None = None) -> QuantizedGradients:
         """Returns a new accumulator of quantized gradients. ``scales``, if given, are an earlier step's and replace the newest ones."""
         return QuantizedGradients(
-            scales={name: self._used(scale) for name, scale in (scales or self._scales).items()},
+            scales={name: self._used(np.asarray(scale)) for name, scale in (scales or self._scales).items()},
             count=self._count,
+            arithmetic=self._arithmetic,
             draw=lambda name, use, microbatch: philox.rounding(
                 self._recipe.seed, self._vnode, name, use, step, microbatch
             ),
         )
 
-    def _used(self, scale: Tensor) -> Tensor:
+    def _used(self, scale: Array) -> Array:
         """Returns the scales to quantize with: an unset scale is replaced by one that covers gradients up to 1."""
         first = math.ldexp(1.0, self._count.bit_length() - 31)
-        return torch.where(scale == 0.0, first, scale)
+        return np.where(scale == 0.0, np.float32(first), scale)
 
     def update_scales(self, gradients: QuantizedGradients) -> None:
         """Chooses the next step's scales from the mean squares of this step's gradients."""
         for name, squares in gradients.mean_squares().items():
             if (chosen := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
-                scale = self._scales[name]
-                torch.where(scale == 0.0, chosen, torch.minimum(chosen, scale * _MAX_GROWTH), out=scale)
+                scale = np.asarray(self._scales[name])
+                scale[:] = np.where(scale == 0.0, chosen, np.minimum(chosen, scale * _MAX_GROWTH))
 
     def publish(
         self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
     ) -> QuantizedDelta | None:
         """Rounds new weights ``after``, in place, to ``before`` plus a quantized delta, unless not finite. ``keep``: return the delta."""
-        old, change = _rows(before), _rows(after).sub_(_rows(before))
-        squares = torch.linalg.vector_norm(change, dim=1, dtype=torch.float64).square_().numpy() / change.shape[1]
-        finite, kept = np.isfinite(squares).all(), torch.zeros(change.shape if keep else (0, 0), dtype=torch.int32)
+        old, change = _rows(before), _rows(after)
+        change -= old
+        squares = self._arithmetic.row_squares(change) / change.shape[1]
+        finite, kept = np.isfinite(squares).all(), np.zeros(change.shape if keep else (0, 0), np.int32)
         scale = _choose_scales(squares, self._recipe.gradient_bits) if finite else None
         if scale is not None:
             draw = philox.rounding(self._recipe.seed, self._vnode, name, step)
             for rows, numbers in _quantize(change, scale, draw):
                 if keep:
-                    kept[rows].copy_(numbers)
-                torch.mul(numbers, scale[rows].unsqueeze(1), out=change[rows])
-        change.add_(old)
+                    kept[rows] = numbers
+                np.multiply(numbers, scale[rows, None], out=change[rows])
+        change += old
         if not keep or not finite:
             return None
-        return QuantizedDelta(numbers=smallest(kept), scale=torch.ones(len(change)) if scale is None else scale)
+        return QuantizedDelta(
+            numbers=smallest(kept), scale=np.ones(len(change), np.float32) if scale is None else scale
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuantizedDelta:
     """The quantized update of a parameter: integers [rows, columns], and the scale of each row."""
 
-    numbers: Tensor
-    scale: Tensor
+    numbers: Array
+    scale: Array
 
     def apply(self, parameter: Tensor) -> None:
         """Adds the update to ``parameter`` (in the optimizer's dtype), with the same bits as :meth:`Quantizer.publish` on the updater."""
         old = _rows(parameter)
         for first in range(0, len(old), size := max(_CHUNK // old.shape[1], 1)):
             rows = slice(first, first + size)
-            old[rows].add_(self.numbers[rows].to(old.dtype).mul_(self.scale[rows].unsqueeze(1)))
+            old[rows] += self.numbers[rows].astype(old.dtype) * self.scale[rows, None]
 
 
 class QuantizedGradients(Gradients):
     """Integer gradient accumulation for one VNode and step: the gradient of each microbatch and use is quantized once, and added."""
 
-    def __init__(self, *, scales: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
+    def __init__(
+        self,
+        *,
+        scales: Mapping[str, Array],
+        count: int,
+        arithmetic: Arithmetic,
+        draw: Callable[[str, VNodeId, int], _Draw],
+    ) -> None:
         """``count``: the number of gradients in each sum. ``draw`` gives the random words of (parameter, use, microbatch)."""
         super().__init__()
-        self.scales, self._count, self._draw = scales, count, draw
-        self.numbers: dict[str, Tensor] = {}
+        self.scales, self._count, self._arithmetic, self._draw = scales, count, arithmetic, draw
+        self.numbers: dict[str, Array] = {}
         """Sums of the quantized gradients by parameter, int32 [rows, columns]."""
-        self.squares: dict[str, Tensor] = {}
+        self.squares: dict[str, Array] = {}
         """Per-row sums of squares of the quantized gradients by parameter, int64 [rows], from which the next scales are chosen."""
         self._columns: dict[str, int] = {}
-        self.forms: dict[str, tuple[torch.Size, torch.dtype]] = {}
+        self.forms: dict[str, tuple[tuple[int, ...], str]] = {}
         """Shape and dtype of each parameter's gradient before quantization."""
         self.finite = True
         most = (2**31 - 1) // count
         # The largest float32 that is not larger, because int32 must hold the sum.
         unused = max(most.bit_length() - 24, 0)
-        self._most = most >> unused << unused
+        self._most = float(most >> unused << unused)
         self._square_most = math.ldexp(1.0, 62 - count.bit_length())
 
     def keep(
-        self, microbatch: int, use: VNodeId, name: str, dtype: torch.dtype, total: Tensor | None, terms: Sequence[Term]
+        self, microbatch: int, use: VNodeId, name: str, dtype: Any, total: Tensor | None, terms: Sequence[Term]
     ) -> None:
         if terms:
             self._wait(
@@ -143,18 +161,20 @@ class QuantizedGradients(Gradients):
     def _add(self, microbatch: int, use: VNodeId, name: str, gradient: Tensor) -> None:
         values = _rows(gradient)
         if name not in self.numbers:
-            self.forms[name] = gradient.shape, gradient.dtype
-            self.numbers[name] = torch.zeros(values.shape, dtype=torch.int32)
-            self.squares[name] = torch.zeros(len(values), dtype=torch.int64)
+            self.forms[name] = tuple(gradient.shape), f"float{8 * values.itemsize}"
+            self.numbers[name] = np.zeros(values.shape, np.int32)
+            self.squares[name] = np.zeros(len(values), np.int64)
         sums, squares = self.numbers[name], self.squares[name]
         # If an exception ends this halfway, the sum is of no use.
         finite, self.finite = self.finite, False
-        for rows, numbers in _quantize(values, self.scales[name], self._draw(name, use, microbatch)):
-            # Integers cannot tell NaN and infinity. A sum is finite only if every term is.
-            finite &= math.isfinite(values[rows].sum().item())
-            numbers.clamp_(-self._most, self._most)
-            sums[rows].add_(numbers.to(torch.int32))
-            squares[rows].add_(numbers.square_().sum(1).clamp_(max=self._square_most).to(torch.int64))
+        with np.errstate(all="ignore"):
+            for rows, numbers in _quantize(values, self.scales[name], self._draw(name, use, microbatch)):
+                # Integers cannot tell NaN and infinity, and what a cast makes of them depends on the CPU.
+                if not self._arithmetic.is_finite(values[rows]):
+                    return
+                sums[rows] += numbers.clip(-self._most, self._most, out=numbers).astype(np.int32)
+                of_rows = self._arithmetic.integer_row_squares(numbers)
+                squares[rows] += np.minimum(of_rows, self._square_most).astype(np.int64)
         self.finite = finite
 
     def include(self, other: QuantizedGradients) -> None:
@@ -162,11 +182,11 @@ class QuantizedGradients(Gradients):
         for name, numbers in other.numbers.items():
             self.forms[name] = other.forms[name]
             if name in self.numbers:
-                self.numbers[name].add_(numbers)
-                self.squares[name].add_(other.squares[name])
+                self.numbers[name] += numbers
+                self.squares[name] += other.squares[name]
             else:
-                self.numbers[name] = numbers.to(torch.int32, copy=True)
-                self.squares[name] = other.squares[name].clone()
+                self.numbers[name] = numbers.astype(np.int32)
+                self.squares[name] = other.squares[name].copy()
         self.finite &= other.finite
 
     def shrink(self) -> None:
@@ -179,19 +199,17 @@ class QuantizedGradients(Gradients):
         total: dict[str, Tensor] = {}
         while self.numbers:
             name, numbers = self.numbers.popitem()
-            shape, dtype = self.forms[name]
             self._columns[name] = numbers.shape[1]
-            total[name] = numbers.to(dtype).mul_(self.scales[name].unsqueeze(1)).view(shape)
-            if not self.finite:
-                total[name].fill_(math.nan)
+            total[name] = self._arithmetic.empty(*self.forms[name])
+            values = _rows(total[name])
+            values[:] = numbers if self.finite else math.nan
+            values *= self.scales[name][:, None]
         return total
 
-    def mean_squares(self) -> dict[str, _Array]:
+    def mean_squares(self) -> dict[str, Array]:
         """Returns the mean square of each row's gradients, by parameter; nothing if they were not finite. Call :meth:`total` first."""
         return {
-            name: squares.numpy()
-            * np.square(self.scales[name].numpy(), dtype=np.float64)
-            / (self._count * self._columns[name])
+            name: squares * np.square(self.scales[name], dtype=np.float64) / (self._count * self._columns[name])
             for name, squares in self.squares.items()
             if self.finite
         }
@@ -200,7 +218,7 @@ class QuantizedGradients(Gradients):
 def _combined_term(direct: Tensor | None, terms: Sequence[Term]) -> Term:
     """Returns one term for the whole gradient of a use: autograd's part (``direct``) plus the deferred ``terms``."""
 
-    def term(_: Tensor | None, dtype: torch.dtype) -> Tensor:
+    def term(_: Tensor | None, dtype: Any) -> Tensor:
         total = None if direct is None else direct.clone()
         for each in terms:
             total = each(total, dtype)
@@ -210,20 +228,20 @@ def _combined_term(direct: Tensor | None, terms: Sequence[Term]) -> Term:
     return term
 
 
-def smallest(numbers: Tensor) -> Tensor:
+def smallest(numbers: Array) -> Array:
     """Returns the integers in the smallest dtype that holds them all."""
-    low, high = (int(end) for end in numbers.aminmax()) if numbers.numel() else (0, 0)
-    for dtype in (torch.int8, torch.int16):
-        if torch.iinfo(dtype).min <= low and high <= torch.iinfo(dtype).max:
-            return numbers.to(dtype)
+    low, high = int(numbers.min(initial=0)), int(numbers.max(initial=0))
+    for dtype, limit in ((np.int8, 1 << 7), (np.int16, 1 << 15)):
+        if -limit <= low and high < limit:
+            return numbers.astype(dtype, copy=False)
     return numbers
 
 
-def _rows(tensor: Tensor) -> Tensor:
-    return tensor.view(row_count(tensor.shape), -1)
+def _rows(tensor: Tensor) -> Array:
+    return np.asarray(tensor).reshape(row_count(tensor.shape), -1)
 
 
-def _choose_scales(squares: _Array, bits: int) -> Tensor | None:
+def _choose_scales(squares: Array, bits: int) -> Array | None:
     """Returns float32 power-of-two scales for rows with these mean squares; ``None`` if all are zero."""
     # Exactly rounded, so that it does not depend on an order either.
     whole = math.fsum(squares.tolist()) / len(squares)
@@ -231,26 +249,29 @@ def _choose_scales(squares: _Array, bits: int) -> Tensor | None:
         return None
     # The exponent of a square, halved, is that of the power of two nearest to its root.
     step_per_rms = _RANGE / (2 ** (bits - 1) - 1)
-    _, exponents = np.frexp(np.maximum(squares, whole * _MIN_ROW_SHARE) * step_per_rms**2)
-    return torch.from_numpy(np.ldexp(np.float32(1.0), (exponents >> 1).clip(*_EXPONENTS)))
+    _, exponents = np.frexp(np.maximum(squares, whole * _MIN_ROW_SHARE) * (step_per_rms * step_per_rms))
+    scales: Array = np.ldexp(np.float32(1.0), (exponents >> 1).clip(*_EXPONENTS))
+    return scales
 
 
-def _quantize(values: Tensor, scales: Tensor, draw: _Draw) -> Iterator[tuple[slice, Tensor]]:
+def _quantize(values: Array, scales: Array, draw: _Draw) -> Iterator[tuple[slice, Array]]:
     """Yields (rows, integers): ``values`` [rows, columns] quantized with stochastic rounding, in chunks that reuse one buffer.
 
     Chunks that are all zero are skipped: an embedding has a gradient only for the tokens of the microbatch.
     """
     count, columns = values.shape
     size = min(max(_CHUNK // columns, 1), count)
-    inverse = scales.to(values.dtype).reciprocal().unsqueeze(1)
-    numbers, noise = (torch.empty((size, columns), dtype=values.dtype) for _ in range(2))
+    inverse = 1.0 / scales.astype(values.dtype)[:, None]
+    numbers, noise = np.empty((2, size, columns), values.dtype)
     for first in range(0, count, size):
         rows = slice(first, min(first + size, count))
         here = rows.stop - first
-        if not any(end.item() for end in values[rows].aminmax()):  # It takes a seventh of the time of Tensor.any.
+        if not (values[rows].max() or values[rows].min()):  # It is faster than `any`.
             continue
-        part = torch.mul(values[rows], inverse[rows], out=numbers[:here])
-        drawn = noise[:here].copy_(torch.from_numpy(draw(first, part.numel())).view(here, columns))
+        part, drawn = np.multiply(values[rows], inverse[rows], out=numbers[:here]), noise[:here]
+        drawn[:] = draw(first, part.size).reshape(here, columns)
         # The noise lies between 2**-17 and 1 - 2**-17, so an integer stays as it is.
-        part.add_(drawn.add_(2.0**15 + 0.5), alpha=2.0**-16).floor_()
-        yield rows, part
+        drawn += 2**15 + 0.5
+        drawn *= 1 / 2**16
+        part += drawn
+        yield rows, np.floor(part, out=part)

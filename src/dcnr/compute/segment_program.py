@@ -17,20 +17,19 @@ from torch import Tensor
 
 from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
+from dcnr.compute.gradients import Gradients, Term
 from dcnr.compute.library import LIBRARY, TorchLibrary
 from dcnr.compute.lora import adapted_linears
 from dcnr.compute.node_probes import require_probe
 from dcnr.compute.padding import of_length, trained_positions, trimmed
-from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
+from dcnr.compute.program import Parameters, SegmentOutputs
+from dcnr.compute.weight_gradients import DeferringFunctional, memory_of
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.catalogue.lora import Adapter
 from dcnr.model.network import Network, Segment, VNodeInfo
 from dcnr.model.node_type import Call, Kernel, Library, compute_dtype
 from dcnr.model.types import CATALOGUE
-
-Parameters = Mapping[VNodeId, Callable[[str, torch.dtype], Tensor]]
-"""For each VNode that holds parameters, a function that returns a parameter in the dtype of a kernel."""
 
 TENSOR_ERRORS = (RuntimeError, IndexError, ValueError, TypeError)
 """Exceptions that torch raises for tensors that do not fit a kernel."""
@@ -87,18 +86,6 @@ class Saved:
     """Each use of a parameter, its leaf tensor, and the list for its deferred weight gradients (empty if none are deferred)."""
     deferred: bool
     """Whether weight gradients are deferred, instead of being computed in the backward pass."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SegmentOutputs:
-    """Result of a segment's forward pass, with the fields of :class:`dcnr.pnode.tasks.ForwardDone` as tensors."""
-
-    outputs: tuple[Tensor, ...]
-    results: tuple[Tensor, ...]
-    losses: tuple[float, ...]
-    correct: tuple[tuple[int, ...], ...]
-    saved: Saved | None
-    squares: tuple[tuple[str, float], ...]
 
 
 class SegmentProgram:
@@ -198,12 +185,13 @@ class SegmentProgram:
         results: Sequence[tuple[VNodeId, int, bool]] = (),
         top_k: int = 0,
         microbatches: int = 1,
+        spare_bytes: int = 0,
+        check: Callable[[], None] = lambda: None,
     ) -> SegmentOutputs:
         """Runs the segment's forward pass on one microbatch. Raises :class:`ComputeError` naming the VNode.
 
-        ``inputs``: canonical tensors [batch, ...] of ``in_edges``, ``inputs`` and the losses' targets, which are not changed. ``deferred``:
-        defer weight gradients (:mod:`~dcnr.compute.weight_gradients`). ``microbatches``: the inputs have so many, concatenated, and each
-        loss is returned once for each. The rest is as in :class:`dcnr.pnode.tasks.Forward`.
+        ``microbatches``: the inputs have so many, concatenated, and each loss is returned once for each. The rest is as in
+        :class:`~dcnr.compute.program.Program`; all activations are kept, whatever ``spare_bytes`` are.
         """
         segment = self._segment
         grad = training and segment.backward
@@ -239,6 +227,7 @@ class SegmentProgram:
         requested: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
         with torch.set_grad_enabled(grad):
             for call in self._calls:
+                check()
                 vnode = call.info.node.id
                 weights = weights_of[vnode] = {}
                 for leaf in call.leaves:
@@ -310,7 +299,7 @@ class SegmentProgram:
                 deferred=deferred,
             )
         return SegmentOutputs(
-            outputs=tuple(leaving(values[edge].detach()) for edge in segment.out_edges),
+            outputs=tuple(leaving(canonical(values[edge].detach())) for edge in segment.out_edges),
             results=tuple(
                 leaving(canonical(requested[vnode, slot][:, -1:] if last else requested[vnode, slot]))
                 for vnode, slot, last in results
@@ -340,13 +329,20 @@ class SegmentProgram:
             raise ComputeError(f"VNode {context.vnode}: {detail}", context.vnode) from error
 
     def backward(
-        self, saved: Saved, grads: Sequence[Tensor], *, weights: Mapping[VNodeId, Gradients], microbatch: int
+        self,
+        saved: Saved,
+        grads: Sequence[Tensor],
+        *,
+        weights: Mapping[VNodeId, Gradients],
+        microbatch: int,
+        check: Callable[[], None] = lambda: None,
     ) -> tuple[Tensor, ...]:
         """Runs the backward pass: returns the gradients per ``segment.grads_out``, and accumulates weight gradients in ``weights``.
 
         ``grads`` per ``segment.grads_in``, canonical. Microbatch 0 starts the sums of the uses here. Consumes the graph of ``saved``.
         Raises :class:`ComputeError`, after which ``weights`` are invalid.
         """
+        check()
         roots, seeds = [], []
         for root, seed in zip(saved.roots, (*grads, *saved.seeds), strict=True):
             if root.requires_grad:

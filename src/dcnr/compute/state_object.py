@@ -12,19 +12,19 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 import numpy as np
-import torch
-from torch import Tensor
 
-from dcnr.compute.backend import DTYPES, view
+from dcnr.compute.arithmetic import Arithmetic
+from dcnr.compute.tensors import Tensor, dtype_name, view
 from dcnr.session import state_format
 from dcnr.session.state_format import ITEM_BYTES, NAMES
 
 TensorLayout = Mapping[str, tuple[str, tuple[int, ...]]]
 """dtype and shape by key, in the order of a state object."""
 
-_SMALL = {torch.float16: "F16", torch.int8: "I8", torch.int16: "I16", torch.int32: "I32"}
-_SAFETENSORS = _SMALL | {DTYPES[name]: stored for name, stored in NAMES.items() if name in DTYPES}
+_SAFETENSORS = NAMES | {"int8": "I8", "int16": "I16", "int32": "I32"}
 _STORED = {stored: dtype for dtype, stored in _SAFETENSORS.items()}
+_NARROWER = {"float32": ("F16", "BF16"), "float64": ("F16", "BF16", "F32")}
+"""For a dtype, the other stored dtypes all of whose numbers it has."""
 
 
 def opening(
@@ -32,7 +32,7 @@ def opening(
 ) -> tuple[bytes, list[tuple[str, Tensor]]]:
     """Returns the safetensors header of a state object, and the tensors in their stored order."""
     ordered = sorted(tensors.items())
-    described = [(key, _SAFETENSORS[tensor.dtype], tuple(tensor.shape)) for key, tensor in ordered]
+    described = [(key, _SAFETENSORS[dtype_name(tensor)], tuple(tensor.shape)) for key, tensor in ordered]
     return state_format.encode_header(described, metadata), ordered
 
 
@@ -78,7 +78,7 @@ class StateObject:
             self._parts = [memoryview(memory)]
 
 
-def read_weights(source: bytes | memoryview, expected: TensorLayout) -> dict[str, Tensor]:
+def read_weights(source: bytes | memoryview, expected: TensorLayout, arithmetic: Arithmetic) -> dict[str, Tensor]:
     """Like :func:`read`, but ignores the tensors of the optimizer, and converts weights of smaller dtypes, which loses nothing."""
     data = memoryview(source).cast("B")
     header, start = state_format.read_header(data)
@@ -88,29 +88,21 @@ def read_weights(source: bytes | memoryview, expected: TensorLayout) -> dict[str
     for key, (dtype, shape) in expected.items():
         match header[key]:
             case {"dtype": str(found), "shape": sizes, "data_offsets": [int(first), int(last)]} if (
-                _contains(dtype, found)
+                found in (NAMES[dtype], *_NARROWER.get(dtype, ()))
                 and sizes == list(shape)
                 and 0 <= first <= last <= len(data) - start
                 and last - first == math.prod(shape) * ITEM_BYTES[found]
             ):
-                stored = torch.empty(shape, dtype=_STORED[found])
-                view(stored)[:] = data[start + first : start + last]
-                tensors[key] = stored.to(DTYPES[dtype])
+                tensors[key] = arithmetic.from_bytes(data[start + first : start + last], _STORED[found], shape, dtype)
             case other:
                 raise ValueError(f"tensor {key!r} is {other}, expected {NAMES[dtype]} {list(shape)}")
     return tensors
 
 
-def _contains(dtype: str, stored: str) -> bool:
-    """Whether every number of the dtype ``stored`` is one of ``dtype``, too."""
-    if stored == NAMES[dtype]:
-        return True
-    found = _STORED.get(stored)
-    return found is not None and found.is_floating_point and torch.promote_types(found, DTYPES[dtype]) == DTYPES[dtype]
-
-
-def read(source: bytes | memoryview, expected: TensorLayout, *, with_optimizer: bool) -> dict[str, Tensor]:
-    """Read the tensors of a state object into memory that torch allocated. Raises ``ValueError`` with the invalid tensor."""
+def read(
+    source: bytes | memoryview, expected: TensorLayout, arithmetic: Arithmetic, *, with_optimizer: bool
+) -> dict[str, Tensor]:
+    """Reads the tensors of a state object into new memory. Raises ``ValueError`` with the invalid tensor."""
     data = memoryview(source).cast("B")
     header, start = state_format.read_header(data)
     for key in sorted(header.keys() ^ expected.keys()):
@@ -118,16 +110,15 @@ def read(source: bytes | memoryview, expected: TensorLayout, *, with_optimizer: 
     tensors: dict[str, Tensor] = {}
     end = 0
     for key, (dtype, shape) in expected.items():
-        size = math.prod(shape) * DTYPES[dtype].itemsize
+        size = math.prod(shape) * ITEM_BYTES[NAMES[dtype]]
         layout = {"dtype": NAMES[dtype], "shape": list(shape), "data_offsets": [end, end + size]}
         if header[key] != layout:
             raise ValueError(f"tensor {key!r} is {header[key]}, expected {layout}")
         if with_optimizer or key.startswith("param."):
-            tensors[key] = torch.empty(shape, dtype=DTYPES[dtype])
             chunk = data[start + end : start + end + size]
             if len(chunk) != size:
                 raise ValueError(f"tensor {key!r} is truncated")
-            view(tensors[key])[:] = chunk
+            tensors[key] = arithmetic.from_bytes(chunk, dtype, shape, dtype)
         end += size
     if start + end != len(data):
         raise ValueError(f"{len(data)} bytes, expected {start + end}")

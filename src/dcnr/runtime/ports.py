@@ -214,6 +214,9 @@ class Objects(Protocol):
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
         """Read an object. Raises :class:`~dcnr.errors.ComputeError` if it is missing or damaged."""
 
+    def cached(self, sha256: Sha256) -> str:
+        """Returns the path of a release's object in the weight cache; '' = it is not there."""
+
     def write(self, session: SessionId, data: Content) -> Sha256:
         """Write an object atomically, without fsync, under its hash. Raises ``OSError``."""
 

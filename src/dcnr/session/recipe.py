@@ -133,6 +133,15 @@ def _cosine(schedule: Schedule, peak: float, done: int, steps: int) -> float:
     return schedule.min_lr + 0.5 * (peak - schedule.min_lr) * (1.0 + math.cos(math.pi * share))
 
 
+def _cosine_by_series(schedule: Schedule, peak: float, done: int, steps: int) -> float:
+    """The cosine schedule with equal bits everywhere: (1 + cos x) / 2 is the square of cos(x / 2), which is summed as a Taylor series."""
+    half = 0.5 * math.pi * (done - schedule.warmup) / max(1, steps - schedule.warmup)
+    cosine = 1.0
+    for power in range(24, 0, -2):
+        cosine = 1.0 - cosine * half * half / (power * (power - 1))
+    return schedule.min_lr + (peak - schedule.min_lr) * cosine * cosine
+
+
 def _linear(schedule: Schedule, peak: float, done: int, steps: int) -> float:
     return _line(schedule, peak, done, schedule.warmup, steps)
 
@@ -290,6 +299,8 @@ class Recipe(RecipeOptions):
         for name, (choice, known) in choices.items():
             if choice not in tuple(known):
                 raise _wrong(name, f"must be {_either(known)}, found {_shown(choice)}")
+        if self.int8_base and (self.optimizer.kind, self.optimizer.muon_dtype) == ("muon", "bfloat16"):
+            raise _wrong("muon_dtype", "must be float32 with base_precision int8, whose bits are equal on every CPU")
         if self.redundancy not in (1, 2) or type(self.redundancy) is not int:
             raise _wrong("redundancy", f"must be 1 or 2, found {_shown(self.redundancy)}")
         if self.gradient_bits not in GRADIENT_BITS or type(self.gradient_bits) is not int:
@@ -381,7 +392,8 @@ class Recipe(RecipeOptions):
         done, peak, schedule = step - 1, self.optimizer.lr, self.schedule
         if done < schedule.warmup:
             return peak * (done + 1) / schedule.warmup
-        return SCHEDULES[schedule.kind](schedule, peak, done, self.extensions[0][0] if self.extensions else self.steps)
+        curve = _cosine_by_series if self.int8_base and schedule.kind == "cosine" else SCHEDULES[schedule.kind]
+        return curve(schedule, peak, done, self.extensions[0][0] if self.extensions else self.steps)
 
     @property
     def newest_rate(self) -> float:

@@ -316,6 +316,10 @@ class HomeObjects:
                 return data
         raise ComputeError(f"object {sha256[:12]} is not in the home")
 
+    def cached(self, sha256: Sha256) -> str:
+        path = _object(self._home / "serving", sha256)
+        return str(path) if path.exists() else ""
+
     def write(self, session: SessionId, data: Content) -> Sha256:
         digest = hashlib.sha256()
         for piece in pieces(data):

@@ -31,6 +31,9 @@ class _Objects:
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
         return self._objects[sha256]
 
+    def cached(self, sha256: Sha256) -> str:
+        return ""
+
     def write(self, session: SessionId, data: Content) -> Sha256:
         content = b"".join(pieces(data))
         sha256 = Sha256(hashlib.sha256(content).hexdigest())

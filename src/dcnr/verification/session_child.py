@@ -60,13 +60,14 @@ def _hashes(objects: Mapping[VNodeId, bytes]) -> dict[VNodeId, str]:
 
 def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, step: int) -> float:
     """Returns the L2 distance between the recomputed weights and the session's after ``step``, relative to the norm of those."""
+    from dcnr.compute import torch_arithmetic
     from dcnr.compute.state_object import read_weights
 
     squares = norm = 0.0
     for vnode, data in ours.items():
         specs = {f"param.{spec.name}": (spec.dtype, spec.shape) for spec in network.vnodes[vnode].parameters}
-        theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs)
-        for key, tensor in read_weights(data, specs).items():
+        theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs, torch_arithmetic)
+        for key, tensor in read_weights(data, specs, torch_arithmetic).items():
             squares += float((tensor.double() - theirs[key]).square().sum())
             norm += float(theirs[key].double().square().sum())
     return math.sqrt(squares / (norm or 1.0))

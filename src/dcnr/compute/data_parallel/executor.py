@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import math
 import sys
 import threading
 import time
@@ -17,9 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar, cast
-
-from torch import Tensor
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dcnr.compute import environment
 from dcnr.compute.data_parallel.partition import ModelPartition
@@ -27,13 +26,19 @@ from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_m
 from dcnr.compute.data_parallel.shard_io import ShardIO, expect_new, label_of, put
 from dcnr.compute.data_parallel.shards import labels
 from dcnr.compute.data_parallel.whole_model import HERE, Outputs
-from dcnr.compute.gpu.offload import Gpu, Offload
+from dcnr.compute.engine import Engines, no_engines
 from dcnr.compute.state import VNodeState
+from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
 from dcnr.model.network import Segment
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Objects, TensorTable
+
+if TYPE_CHECKING:
+    from dcnr.compute.gpu.offload import Gpu, Offload
 
 _NOTHING: Final = t.Sliced(slices=())
 _T = TypeVar("_T")
@@ -63,16 +68,22 @@ class _StepAccounting:
 
 
 class ModelExecutor:
-    """Runs the tasks of the data-parallel worker process. Call :func:`~dcnr.compute.environment.prepare` first, with one thread.
+    """Runs the tasks of the data-parallel worker process. Unless the model has an int8 base, which needs no torch, call
+    :func:`~dcnr.compute.environment.prepare` first, with one thread.
 
     Any threads may run ``Microbatch`` tasks concurrently; one thread runs all others. Every task may raise ``ComputeError``; then nothing
     has changed, or the session must be opened again.
     """
 
     def __init__(
-        self, table: TensorTable, objects: Objects, connect: Connect | None = None, gpu: Gpu | None = None
+        self,
+        table: TensorTable,
+        objects: Objects,
+        connect: Connect | None = None,
+        gpu: Gpu | None = None,
+        engines: Engines = no_engines,
     ) -> None:
-        self._gpu = gpu
+        self._gpu, self._engines = gpu, engines
         self._offload: Offload | None = None
         self._table, self._objects, self._connect = table, objects, connect
         self._model: _OpenModel | None = None
@@ -88,13 +99,22 @@ class ModelExecutor:
                 self._model.end()
                 frozen = self._model.reusable(task) if isinstance(task, t.Open) else {}
             self._model = None
-            self._switch_gpu(task)
+            if self._offload is not None:
+                self._release_gpu(task, self._offload)
             environment.return_freed_memory()
         if isinstance(task, t.Close):
             return t.Closed()
         if isinstance(task, t.Open):
             begun = time.perf_counter()
-            self._model = _OpenModel(task, self._objects, self._connect, frozen)
+            self._model = _OpenModel(task, self._objects, self._connect, self._engines, frozen)
+            if (
+                self._gpu is not None
+                and self._offload is None
+                and not (task.shares or self._model.whole.network.int8_base)
+            ):
+                from dcnr.compute.gpu.offload import Offload
+
+                self._offload = Offload(self._gpu, task)
             environment.return_freed_memory()
             version = self._model.version()
             earlier = self._model.version(self._model.delay) if self._model.delay else version
@@ -106,25 +126,28 @@ class ModelExecutor:
             return self._model.compute(task, [self._table.get(column.handle) for column in task.columns], self._offload)
         return self._model.execute(task)
 
-    def _switch_gpu(self, task: t.Open | t.Close) -> None:
-        """Gives each session a GPU process of its own, which starts with the first microbatch for it. A group uses no GPU."""
-        opened = task if isinstance(task, t.Open) and not task.shares else None
-        if self._offload is not None:
-            if opened is not None and opened.session == self._offload.session:
-                self._offload.forget_weights()
-                return
-            self._offload.close()
-        self._offload = None if opened is None or self._gpu is None else Offload(self._gpu, opened)
+    def _release_gpu(self, task: t.Open | t.Close, offload: Offload) -> None:
+        """Ends the GPU's process unless its session is opened again. A group uses no GPU."""
+        if isinstance(task, t.Open) and not task.shares and task.session == offload.session:
+            offload.forget_weights()
+        else:
+            offload.close()
+            self._offload = None
 
 
 class _OpenModel:
     """The loaded model of one session: runs its tasks on the local and remote partitions, and tracks each step's microbatches."""
 
     def __init__(
-        self, task: t.Open, objects: Objects, connect: Connect | None, frozen: Mapping[VNodeId, VNodeState]
+        self,
+        task: t.Open,
+        objects: Objects,
+        connect: Connect | None,
+        engines: Engines,
+        frozen: Mapping[VNodeId, VNodeState],
     ) -> None:
         """``frozen``: states of frozen VNodes that this process has loaded already."""
-        self.whole, self._opened = whole_model(task), task
+        self.whole, self._opened = whole_model(task, engines), task
         self._base = {vnode: sha256 for vnode, sha256 in task.states if vnode in self.whole.network.frozen}
         """Hash of the release's object of each frozen VNode."""
         if missing := sorted(self.whole.network.frozen.intersection(self.whole.holders) - self._base.keys()):
@@ -161,6 +184,8 @@ class _OpenModel:
         for address, remote in self._remotes.items():
             remote.open(task, address)
         given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
+        if self.whole.network.int8_base and not loaded:
+            loaded = self._map_base(task)
         for vnode in self._base if task.weights else self.whole.holders:
             if vnode not in loaded:
                 source = self._objects.read(self._session, given[vnode]) if vnode in given else None
@@ -170,6 +195,17 @@ class _OpenModel:
             self._shard_io.read_weights(task.step, task.weights)
         for ahead in range(1 + self.delay):
             self._begin(ahead)
+
+    def _map_base(self, task: t.Open) -> Collection[VNodeId]:
+        """Maps the int8 weights of this machine's frozen VNodes, if the weight cache has all their objects. Returns the mapped VNodes."""
+        whole = self.whole
+        files = {v: self._objects.cached(sha256) for v, sha256 in self._base.items() if whole.hosts[v] == HERE}
+        if not files or not all(files.values()):
+            return ()
+        written = analyse(from_canonical_json(task.definition.encode()))
+        packed = whole.engines().mapped(written, whole.network, files, math.inf)
+        self._partitions[HERE].frozen = {v: VNodeState(whole.network, self._recipe, v, {}, packed) for v in files}
+        return files
 
     def reusable(self, task: t.Open) -> Mapping[VNodeId, VNodeState]:
         """Returns the states of this machine's frozen VNodes if ``task`` needs the same, as when a contributor has fallen behind."""
@@ -223,6 +259,8 @@ class _OpenModel:
     def _on_cpu(self, task: t.Microbatch, columns: Mapping[str, Tensor], run: int) -> t.MicrobatchDone:
         """Computes a microbatch. The partitions keep its gradient under the id ``run``."""
         begun, finite = time.perf_counter(), True
+        if HERE in self._partitions:
+            self._partitions[HERE].spare_bytes = task.spare_bytes
 
         def forward(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
             return self._partitions[segment.host].forward(task.step, run, task.microbatch, segment.index, inputs, valid)

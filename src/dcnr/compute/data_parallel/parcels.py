@@ -6,11 +6,9 @@ import json
 from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
 
-from dcnr.compute.backend import DTYPES, NAMES, view
 from dcnr.compute.state_object import StateObject
+from dcnr.compute.tensors import dtype_name, view
 from dcnr.ids import VNodeId
 from dcnr.runtime.ports import Content, Parcel
 
@@ -24,12 +22,12 @@ def packed(value: Any) -> Parcel:
             return [plain(item) for item in each]
         if isinstance(each, dict):
             return {"items": {key: plain(item) for key, item in each.items()}}
-        if isinstance(each, Tensor):
-            contents.append(view(each))
-            return {"tensor": NAMES[each.dtype], "shape": each.shape}
         if isinstance(each, np.ndarray):
-            contents.append(each.view(np.uint8).data)
-            return {"array": each.dtype.str}
+            contents.append(view(each))
+            return {"array": each.dtype.str, "shape": each.shape}
+        if hasattr(each, "is_contiguous"):  # A torch tensor, in a process that has torch.
+            contents.append(view(each))
+            return {"tensor": dtype_name(each), "shape": each.shape}
         if isinstance(each, bytes | StateObject):
             contents.append(each)
             return {}
@@ -49,11 +47,11 @@ def unpacked(parcel: Parcel) -> Any:
             case {"items": items}:
                 return {VNodeId(key): made(item) for key, item in items.items()}
             case {"tensor": dtype, "shape": shape}:
-                tensor = torch.empty(shape, dtype=DTYPES[dtype])  # Kernels need the alignment of torch.
-                view(tensor)[:] = next(contents)
-                return tensor
+                from dcnr.compute.torch_arithmetic import from_bytes
+
+                return from_bytes(next(contents), dtype, shape, dtype)  # Kernels need the alignment of torch.
             case {"array": dtype}:
-                return np.frombuffer(next(contents), dtype)
+                return np.frombuffer(next(contents), dtype).reshape(each.get("shape", -1))
             case dict():
                 return next(contents)
         return each

@@ -8,21 +8,21 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
-import torch
-from torch import Tensor
 
-from dcnr.compute.backend import DTYPES, view
+from dcnr.compute.arithmetic import arithmetic_of
 from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.compute.data_parallel.shards import FlatBuffer
 from dcnr.compute.data_parallel.whole_model import Changes, Outcome, Outputs, WholeModel
+from dcnr.compute.engine import load_state
 from dcnr.compute.published_weights import PublishedWeights
 from dcnr.compute.quantization import QuantizedDelta, QuantizedGradients, row_count
-from dcnr.compute.segment_program import Saved
 from dcnr.compute.state import VNodeState, is_shared, layout
+from dcnr.compute.tensors import Tensor, view
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.runtime.ports import Content
@@ -36,8 +36,8 @@ class StepTensors:
 
     weights: dict[VNodeId, PublishedWeights]
     over: bool = False
-    graphs: dict[tuple[int, int], Saved] = field(default_factory=dict)
-    """Autograd graphs that wait for their backward pass, by (id of the attempt at a microbatch, segment)."""
+    graphs: dict[tuple[int, int], Any] = field(default_factory=dict)
+    """What forward passes have saved for their backward pass, by (id of the attempt at a microbatch, segment)."""
     runs: dict[int, _Sums] = field(default_factory=dict)
     """Quantized gradients not yet added to the step's sum, by id of the attempt at a microbatch. Complete ones use the smallest dtype."""
     sum: _Sums = field(default_factory=dict)
@@ -46,13 +46,6 @@ class StepTensors:
         """Raises ``ComputeError`` to abort a microbatch that nobody needs, because others have completed the step."""
         if self.over:
             raise ComputeError("the step is over")
-
-    def reader(self, vnode: VNodeId) -> Callable[[str, torch.dtype], Tensor]:
-        def weight(name: str, dtype: torch.dtype) -> Tensor:
-            self.expect_needed()
-            return self.weights[vnode].weight(name, dtype)
-
-        return weight
 
 
 class ModelPartition:
@@ -71,6 +64,8 @@ class ModelPartition:
         self._last = next((each.index for each in whole.segments if each.host == host and each.backward), None)
         """Index of the segment whose backward pass runs last on this machine, and so completes a microbatch's weight gradients."""
         self._threads = threading.Semaphore(threads)
+        self.spare_bytes = 0
+        """Memory in which a microbatch on an int8 base may keep activations, as in :class:`dcnr.pnode.data_parallel.tasks.Microbatch`."""
         self.frozen: dict[VNodeId, VNodeState] = {}
         """The loaded states of frozen VNodes. They never change, so a later partition of the same model can take them over."""
         self._states: dict[VNodeId, VNodeState] = {}
@@ -84,10 +79,7 @@ class ModelPartition:
     def load(self, vnode: VNodeId, source: bytes | None, begin: bool) -> None:
         """Loads a VNode from a state object, or initializes it from the seed. ``begin``: take only the weights, of another session."""
         network, recipe = self._network, self._recipe
-        if source is None:
-            state = VNodeState.initial(network, recipe, vnode, training=True)
-        else:
-            state = (VNodeState.begin if begin else VNodeState.load)(network, recipe, vnode, source, training=True)
+        state = load_state(network, recipe, vnode, source, self._whole.engines, begin=begin)
         states = self.frozen if vnode in network.frozen else self._states
         states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
 
@@ -95,7 +87,7 @@ class ModelPartition:
         """Allocates uninitialized states, in place of :meth:`load`, for :meth:`put_weights` to fill."""
         for vnode in self._vnodes:
             tensors = {
-                key: torch.empty(shape, dtype=DTYPES[dtype])
+                key: arithmetic_of(self._network).empty(shape, dtype)
                 for key, (dtype, shape) in layout(self._network, self._recipe, vnode).items()
                 if is_shared(key)
             }
@@ -146,12 +138,14 @@ class ModelPartition:
         with self._threads:
             outputs, graph = self._whole.forward_of(
                 segment,
-                {vnode: open_step.reader(vnode) for vnode in open_step.weights},
+                open_step.weights,
                 inputs,
                 valid,
                 step=step,
                 first_row=microbatch * self._recipe.rows,
                 training=True,
+                spare_bytes=self.spare_bytes,
+                check=open_step.expect_needed,
             )
         if graph is not None:
             open_step.graphs[run, segment] = graph
@@ -166,7 +160,11 @@ class ModelPartition:
             open_step.expect_needed()
             sums = open_step.runs[run] = open_step.runs.get(run) or self._new_sums(step)
             outputs = self._whole.programs[segment].backward(
-                open_step.graphs.pop((run, segment)), grads, weights=sums, microbatch=microbatch
+                open_step.graphs.pop((run, segment)),
+                grads,
+                weights=sums,
+                microbatch=microbatch,
+                check=open_step.expect_needed,
             )
             for gradients in sums.values() if segment == self._last else ():
                 while gradients.multiply_one():
@@ -201,7 +199,7 @@ class ModelPartition:
     def read_scales(self, step: int, series: int, first: int, end: int) -> Array:
         """Returns the quantization scale of each element that :meth:`read_sum` returns."""
         sums = self._new_sums(step)
-        scales = np.concatenate([sums[vnode].scales[spec.name].numpy() for vnode, spec in self._specs])
+        scales = np.concatenate([sums[vnode].scales[spec.name] for vnode, spec in self._specs])
         if series:
             return scales[first:end]
         rows = [row_count(spec.shape) for _, spec in self._specs]
@@ -219,14 +217,13 @@ class ModelPartition:
         """Returns the accumulators of the step's total gradient, which start as zeros."""
         totals = {}
         for vnode, spec in self._specs:
-            state = self._states[vnode]
-            total = state.gradients(step)
+            total = self._states[vnode].gradients(step)
             assert isinstance(total, QuantizedGradients)
             if spec.name not in total.numbers:
                 rows = row_count(spec.shape)
-                total.forms[spec.name] = state.form(spec.name)
-                total.numbers[spec.name] = torch.zeros((rows, spec.elements // rows), dtype=torch.int32)
-                total.squares[spec.name] = torch.zeros(rows, dtype=torch.int64)
+                total.forms[spec.name] = spec.shape, spec.wide_dtype
+                total.numbers[spec.name] = np.zeros((rows, spec.elements // rows), np.int32)
+                total.squares[spec.name] = np.zeros(rows, np.int64)
             totals[vnode] = total
         return totals
 
@@ -257,13 +254,12 @@ class ModelPartition:
         rows = [row_count(spec.shape) for _, spec in self._specs]
         integers = FlatBuffer(staged.get(0, ())).split([spec.elements for _, spec in self._specs])
         scales, following = (
-            (torch.from_numpy(each.view(np.float32)) for each in FlatBuffer(staged.get(series, ())).split(rows))
-            for series in (1, 2)
+            (each.view(np.float32) for each in FlatBuffer(staged.get(series, ())).split(rows)) for series in (1, 2)
         )
         for vnode in self._trained:
             changes = {}
             for spec in self._network.vnodes[vnode].parameters:
                 scale = next(scales)
-                whole = torch.from_numpy(next(integers)).view(len(scale), -1)
+                whole = next(integers).reshape(len(scale), -1)
                 changes[spec.name] = QuantizedDelta(numbers=whole, scale=scale), next(following)
             self._states[vnode].apply(changes)

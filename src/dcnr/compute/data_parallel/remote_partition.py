@@ -17,6 +17,7 @@ from dcnr.compute import environment
 from dcnr.compute.data_parallel.parcels import packed, unpacked
 from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.whole_model import WholeModel
+from dcnr.compute.engine import Engines, no_engines
 from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -27,11 +28,12 @@ from dcnr.session.record import Record
 _METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswith("_"))
 
 
-def whole_model(task: t.Open) -> WholeModel:
+def whole_model(task: t.Open, engines: Engines = no_engines) -> WholeModel:
     """Builds the model of an ``Open`` task, with the addresses of the group's machines as the hosts of its VNodes."""
     record = Record.from_bytes(task.record.encode())
     network = record.computed(analyse(from_canonical_json(task.definition.encode())))
-    return WholeModel(network, record.recipe, {vnode: each.address for each in task.shares for vnode in each.vnodes})
+    hosts = {vnode: each.address for each in task.shares for vnode in each.vnodes}
+    return WholeModel(network, record.recipe, hosts, engines)
 
 
 class RemotePartition:
@@ -66,9 +68,9 @@ class RemotePartition:
 class PartitionServer:
     """Serves the calls of a :class:`RemotePartition` on a group machine, from any thread (a :class:`dcnr.runtime.ports.Executor`)."""
 
-    def __init__(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
+    def __init__(self, tell: Callable[[str], None] = lambda sentence: None, engines: Engines = no_engines) -> None:
         """``tell`` receives a sentence for the volunteer whenever this machine takes or drops a partition."""
-        self._tell = tell
+        self._tell, self._engines = tell, engines
         self._lock = threading.Lock()
         self._held: tuple[str, ModelPartition] | None = None
 
@@ -90,7 +92,7 @@ class PartitionServer:
 
     def _open(self, id: str, task: t.Open, address: str) -> None:
         self.close()
-        whole, share = whole_model(task), next(each for each in task.shares if each.address == address)
+        whole, share = whole_model(task, self._engines), next(each for each in task.shares if each.address == address)
         with self._lock:
             self._held = id, ModelPartition(whole, address, updates=task.updates, threads=share.threads)
         self._tell(f"computing {len(share.vnodes)} of the {len(whole.hosts)} VNodes of session {task.session[:8]}")

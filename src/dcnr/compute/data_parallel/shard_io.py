@@ -14,9 +14,7 @@ from collections.abc import Mapping, Sequence
 from itertools import zip_longest
 
 import numpy as np
-import torch
 
-from dcnr.compute.backend import DTYPES
 from dcnr.compute.data_parallel import shards
 from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.compute.data_parallel.partition import ModelPartition
@@ -27,6 +25,7 @@ from dcnr.compute.quantization import row_count, smallest
 from dcnr.compute.state import is_shared, layout
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
+from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Content, Objects
 
@@ -45,7 +44,7 @@ class ShardIO:
         rows = PartitionedBuffer((part, row_count(spec.shape)) for part, spec in specs)
         self._sum, self._update = (values, rows), (values, rows, rows)
         shared = [
-            (DTYPES[dtype].itemsize, parts[whole.hosts[vnode]], math.prod(shape))
+            (DTYPE_BYTES[dtype], parts[whole.hosts[vnode]], math.prod(shape))
             for vnode in whole.owned
             for key, (dtype, shape) in layout(network, whole.recipe, vnode).items()
             if is_shared(key)
@@ -135,7 +134,7 @@ class ShardIO:
         forms = [(each.count, dtype) for each, dtype in zip(self._update, ("int32", "uint32", "uint32"), strict=True)]
         for label, sha256 in _labelled("update", step, hashes):
             buffers = self._read(label, sha256, forms)
-            buffers[0] = smallest(torch.from_numpy(buffers[0])).numpy()
+            buffers[0] = smallest(buffers[0])
             for series, spread in enumerate(self._update):
                 for part, first, values in spread.pieces(label, buffers[series]):
                     part.put_update(series, first, values)

@@ -15,11 +15,10 @@ from itertools import groupby
 from typing import Generic, Literal, TypeVar
 
 import numpy as np
-from torch import Tensor
 
-from dcnr.compute.backend import view
 from dcnr.compute.data_parallel import entropy_coding
 from dcnr.compute.data_parallel.entropy_coding import Array
+from dcnr.compute.tensors import Tensor, view
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
@@ -76,7 +75,9 @@ class FlatBuffer:
         """Returns a flat view of contiguous tensors, with floating-point elements reinterpreted as unsigned integers."""
         return FlatBuffer(
             [
-                np.frombuffer(view(each), f"{'u' if each.is_floating_point() else 'i'}{each.itemsize}")
+                each.ravel()
+                if isinstance(each, np.ndarray) and each.dtype.kind == "i"
+                else np.frombuffer(view(each), f"u{each.itemsize}")
                 for each in tensors
             ]
         )

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Any
 
-from torch import Tensor
-
-from dcnr.compute.backend import canonical
+from dcnr.compute.engine import Engines, no_engines, program_of
+from dcnr.compute.gradients import Gradients
+from dcnr.compute.program import Parameters
 from dcnr.compute.quantization import QuantizedDelta
-from dcnr.compute.segment_program import Parameters, Saved, SegmentProgram
 from dcnr.compute.state import VNodeState
-from dcnr.compute.weight_gradients import Gradients
+from dcnr.compute.tensors import Tensor
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
 from dcnr.session.recipe import Recipe, grad_scale
@@ -34,8 +34,8 @@ class ForwardPass:
     """Unweighted value of each of the model's losses."""
     squares: tuple[tuple[str, float], ...]
     """(metric name, sum of squares) for each activation that a metric of the model names."""
-    saved: dict[int, Saved] = field(default_factory=dict)
-    """Autograd graph of each segment. The backward pass consumes them, to free memory."""
+    saved: dict[int, Any] = field(default_factory=dict)
+    """What each segment has saved, such as its autograd graph. The backward pass consumes them, to free memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,12 +50,18 @@ class UpdateResult:
 class WholeModel:
     """Runs forward, backward and the optimizer step over all segments of a model. It is stateless, so threads can share it."""
 
-    def __init__(self, network: Network, recipe: Recipe, placement: Mapping[VNodeId, str] | None = None) -> None:
+    def __init__(
+        self,
+        network: Network,
+        recipe: Recipe,
+        placement: Mapping[VNodeId, str] | None = None,
+        engines: Engines = no_engines,
+    ) -> None:
         """``placement`` assigns VNodes to hosts, which decides the segments. It cannot change a bit."""
-        self.network, self.recipe = network, recipe
+        self.network, self.recipe, self.engines = network, recipe, engines
         self.hosts = placement or dict.fromkeys(network.order, HERE)
         self.segments = network.segments(self.hosts)
-        self.programs = tuple(SegmentProgram(network, segment) for segment in self.segments)
+        self.programs = tuple(program_of(network, segment, engines) for segment in self.segments)
         self.holders = tuple(vnode for vnode, info in network.vnodes.items() if info.parameters)
         self.owned = tuple(vnode for vnode in self.holders if vnode not in network.frozen)
         """VNodes whose states belong to the session: all with parameters, except those that keep the weights of a release."""
@@ -80,7 +86,7 @@ class WholeModel:
         training: bool,
     ) -> ForwardPass:
         """Runs a microbatch's forward pass locally. ``columns`` are [batch, ...]; ``valid_targets`` per loss, over the whole step."""
-        saved: dict[int, Saved] = {}
+        saved: dict[int, Any] = {}
 
         def run(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
             outputs, graph = self.forward_of(
@@ -126,8 +132,10 @@ class WholeModel:
         step: int,
         first_row: int,
         training: bool,
-    ) -> tuple[Outputs, Saved | None]:
-        """Runs the forward pass of one segment. Returns its outputs and its autograd graph."""
+        spare_bytes: int = 0,
+        check: Callable[[], None] = lambda: None,
+    ) -> tuple[Outputs, Any]:
+        """Runs the forward pass of one segment. Returns its outputs, and what it has saved for the backward pass."""
         done = self.programs[segment].forward(
             parameters=parameters,
             inputs=inputs,
@@ -137,9 +145,10 @@ class WholeModel:
             first_row=first_row,
             training=training,
             deferred=self.recipe.weight_gradients == "step",
+            spare_bytes=spare_bytes,
+            check=check,
         )
-        # A tensor that leaves a segment may be sent to another PNode, so its memory layout must not matter.
-        return (tuple(map(canonical, done.outputs)), done.losses, done.squares), done.saved
+        return (done.outputs, done.losses, done.squares), done.saved
 
     def backward(self, passed: ForwardPass, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
         """Runs a microbatch's backward pass locally, and accumulates the weight gradients, some of them deferred, in ``weights``."""

@@ -285,10 +285,9 @@ class Offload:
             raise ComputeError("its gradients were not finite, unlike the CPU's")
         for vnode, ours in sums.items():
             for name, numbers in ours.numbers.items():
-                scales = ours.scales[name].numpy()
-                theirs = found[vnode].numbers[name].view(-1).numpy()
-                distance.add_values(numbers.view(-1).numpy(), theirs, np.repeat(scales, numbers.shape[1]))
-                distance.add_squares(ours.squares[name].numpy(), found[vnode].squares[name].numpy(), scales)
+                scales, theirs = ours.scales[name], found[vnode]
+                distance.add_values(numbers.ravel(), theirs.numbers[name].ravel(), np.repeat(scales, numbers.shape[1]))
+                distance.add_squares(ours.squares[name], theirs.squares[name], scales)
         reported = [(*each.losses, *(square for _, square in each.squares)) for each in (expected, job)]
         return max(
             distance.in_tolerances(max(map(abs, expected.losses)) * count), loss_distance(*reported, microbatches=count)

@@ -13,8 +13,9 @@ from torch import Tensor
 from dcnr.compute.data_parallel.parcels import packed, unpacked
 from dcnr.compute.data_parallel.remote_partition import whole_model
 from dcnr.compute.gpu import devices, self_test
+from dcnr.compute.gradients import Gradients
 from dcnr.compute.published_weights import PublishedWeights
-from dcnr.compute.weight_gradients import Gradients
+from dcnr.compute.segment_program import SegmentProgram
 from dcnr.ids import VNodeId
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Parcel
@@ -74,10 +75,11 @@ class GpuServer:
         begun, real = device.seconds(), time.perf_counter()
         device.begin_batch()
         weights = self._weights.get(0, {}) | self._weights[step]
-        parameters = {vnode: each.weight for vnode, each in weights.items()}
+        parameters: dict[VNodeId, Any] = dict(weights)
         if count > 1:
             parameters |= {vnode: partial(_copies, weights[vnode], count) for vnode in whole.trained}
         definition, (segment,), (program,) = whole.network.definition, whole.segments, whole.programs
+        assert isinstance(program, SegmentProgram)
         names = [definition.inputs[index].column for index in segment.inputs]
         names += [definition.costs[index].target for index in segment.costs]
         done = program.forward(
@@ -109,4 +111,5 @@ class GpuServer:
 
 
 def _copies(weights: PublishedWeights, count: int, name: str, dtype: torch.dtype) -> Tensor:
-    return weights.weight(name, dtype).expand(count, -1, -1).contiguous()
+    weight: Tensor = weights(name, dtype)
+    return weight.expand(count, -1, -1).contiguous()

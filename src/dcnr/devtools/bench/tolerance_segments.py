@@ -120,7 +120,7 @@ class Segments:
         for segment in segments:
             program = SegmentProgram(network, segment)
             result = program.forward(
-                parameters={v: state.weight for v, state in states.items()},
+                parameters={v: state.reader(training=False) for v, state in states.items()},
                 inputs=[
                     *(entering(Direction.FORWARD, edge) for edge in segment.in_edges),
                     *(

@@ -1,0 +1,112 @@
+"""Connects the native kernels to the executors of :mod:`dcnr.compute` (a :class:`dcnr.compute.engine.Engine`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from weakref import WeakValueDictionary
+
+import numpy as np
+
+from dcnr.compute.gradients import Gradients
+from dcnr.compute.program import Parameters, SegmentOutputs
+from dcnr.compute.tensors import Tensor
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.inference.compiler import Backend
+from dcnr.model.network import Network, Segment
+from dcnr.qlora.base import FrozenBase
+from dcnr.qlora.program import KernelProgram, Workspace
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Packed:
+    """What the state of a frozen VNode holds. The programs that read its weights are kept here, so that they are freed with them."""
+
+    base: FrozenBase
+    programs: dict[Hashable, KernelProgram] = field(default_factory=dict)
+
+
+class KernelEngine:
+    """Packs frozen weights and makes programs, which share one workspace."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._workspace = Workspace(backend)
+        self._mapped: WeakValueDictionary[Hashable, _Packed] = WeakValueDictionary()
+
+    def program(self, network: Network, segment: Segment) -> _Program:
+        return _Program(network, segment, self._workspace)
+
+    def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> _Packed:
+        base = FrozenBase(network)
+        base.add(vnode, source, seed)
+        return _Packed(base=base)
+
+    def mapped(self, written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
+        key = network.id, network.rewrites, frozenset(files.items())
+        if (packed := self._mapped.get(key)) is None:
+            packed = self._mapped[key] = _Packed(base=FrozenBase.mapped(written, network, files, most_bytes))
+        return packed
+
+
+class _Program:
+    """A segment's :class:`~dcnr.compute.program.Program`. Its kernel calls are bound to the frozen weights of the first pass with them."""
+
+    def __init__(self, network: Network, segment: Segment, workspace: Workspace) -> None:
+        self._network, self._segment, self._workspace = network, segment, workspace
+        self._frozen = [vnode for vnode in segment.states if vnode in network.frozen]
+        self._adapters = [vnode for vnode in segment.states if vnode not in network.frozen]
+        self._no_weights = _Packed(base=FrozenBase(network))
+
+    def _bound(self, parameters: Parameters) -> KernelProgram:
+        first, *others = dict.fromkeys(parameters[vnode].packed for vnode in self._frozen) or [self._no_weights]
+        key = self._network.rewrites, self._segment, *others
+        if key not in first.programs:
+            base = FrozenBase.joined(self._network, [each.base for each in (first, *others)])
+            first.programs[key] = KernelProgram(self._network, self._segment, base, self._workspace)
+        program: KernelProgram = first.programs[key]
+        return program
+
+    def forward(
+        self,
+        *,
+        parameters: Parameters,
+        inputs: Sequence[Tensor],
+        deferred: bool = False,
+        results: Sequence[tuple[VNodeId, int, bool]] = (),
+        **options: Any,
+    ) -> SegmentOutputs:
+        if results:
+            raise ComputeError("a model with an int8 base returns only its loss")
+        program = self._bound(parameters)
+        adapters = {vnode: parameters[vnode].weights for vnode in self._adapters}
+        done = program.forward(adapters=adapters, inputs=[np.asarray(each) for each in inputs], **options)
+        return SegmentOutputs(
+            outputs=tuple(done.outputs),
+            results=(),
+            losses=tuple(done.losses),
+            correct=tuple(done.correct),
+            squares=tuple(done.squares),
+            saved=None if done.saved is None else (program, done.saved),
+        )
+
+    def backward(
+        self,
+        saved: tuple[KernelProgram, Any],
+        grads: Sequence[Tensor],
+        *,
+        weights: Mapping[VNodeId, Gradients],
+        microbatch: int,
+        check: Callable[[], None] = lambda: None,
+    ) -> tuple[Tensor, ...]:
+        program, activations = saved
+        input_grads, of_adapters = program.backward(activations, [np.asarray(each) for each in grads], check)
+        # The workspace is free again, so the next microbatch runs while these gradients are quantized.
+        for vnode, gradients in of_adapters.items():
+            earlier = weights[vnode].sums.get(vnode, {}) if microbatch else {}
+            for name, gradient in gradients.items():
+                if name in earlier:
+                    gradient += earlier[name]
+                weights[vnode].keep(microbatch, vnode, name, None, gradient, ())
+        return tuple(input_grads)

@@ -1,0 +1,31 @@
+"""Creates the process's engine for LoRA on an int8 base when it is first needed. Importing this module loads no kernels."""
+
+from __future__ import annotations
+
+from functools import cache, partial
+
+from dcnr.compute.engine import Engine, Engines
+from dcnr.errors import ComputeError
+from dcnr.kernels.target import NATIVE
+from dcnr.model.int8_base import INT8_CLASS
+
+
+def int8_engines(threads: int, target_name: str = NATIVE) -> Engines:
+    """Returns the ``engines`` of an executor: the first call compiles the kernels, and raises :class:`ComputeError` unless they compute
+    the known answer of :data:`~dcnr.model.int8_base.INT8_CLASS`. Equal arguments give the same engine."""
+    return partial(_tested_engine, threads, target_name)
+
+
+@cache
+def _tested_engine(threads: int, target_name: str) -> Engine:
+    from dcnr.qlora.backend import training_backend
+    from dcnr.qlora.engine import KernelEngine
+    from dcnr.qlora.known_answer import known_answer
+
+    engine = KernelEngine(training_backend(threads, target_name))
+    if (digest := known_answer(engine)) != INT8_CLASS:
+        raise ComputeError(
+            f"the known-answer test of LoRA on an int8 base gave {digest[:12]} with {target_name} kernels on this machine, "
+            f"expected {INT8_CLASS[:12]}"
+        )
+    return engine

@@ -1,0 +1,78 @@
+"""The known-answer test of LoRA on an int8 base, whose digest is the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from dcnr.compute import philox
+from dcnr.compute.data_parallel.whole_model import WholeModel
+from dcnr.compute.engine import Engine, load_state
+from dcnr.compute.state_object import StateObject
+from dcnr.compute.tensors import Array
+from dcnr.ids import VNodeId
+from dcnr.inference.layers import kernel_family
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.declarations import BASE_KERNELS
+from dcnr.model.lora import INT8, LoRA
+from dcnr.model.network import Network
+from dcnr.model.rewrite import rewritten
+from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.session.recipe import SGD, Adam, AdamW, Muon, Recipe
+
+_CONTEXT, _VOCABULARY, _DIM = 37, 300, 70
+_FIRST: Final = Recipe(steps=3, batch_size=2, microbatches=1, clip_norm=0.1, lora=LoRA(3, base_precision=INT8))
+_RECIPES: Final = (
+    replace(_FIRST, optimizer=AdamW(lr=0.01), gradient_bits=8),
+    replace(_FIRST, optimizer=Adam(lr=0.01, weight_decay=0.1), gradient_bits=16),
+    replace(_FIRST, optimizer=SGD(lr=0.1, momentum=0.9, weight_decay=0.1)),
+    replace(_FIRST, optimizer=Muon(lr=0.01, weight_decay=0.1)),
+)
+
+
+def known_answer(engine: Engine) -> str:
+    """Trains a small fixed model for two steps with each optimizer, and returns the sha256 of the losses and the adapters' states."""
+    graph = Graph("known answer")
+    x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
+    logits = graph.linear(kernel_family(BASE_KERNELS).test_layers(graph, x), out_dim=_VOCABULARY)
+    graph.cost("ce_logits", logits, target="targets")
+    network = rewritten(analyse(graph.definition()), _FIRST.rewrites)
+    base = {
+        vnode: load_state(network, _FIRST, vnode, source, lambda: engine, begin=True)
+        for vnode, source in fixed_base(network).items()
+    }
+    tokens = np.arange(2 * _CONTEXT, dtype=np.int64).reshape(2, -1) ** 2 % _VOCABULARY
+    columns = {"tokens": tokens, "targets": np.where(tokens % 5, tokens * 7 % _VOCABULARY, IGNORED_TARGET)}
+    valid, digest = [int(np.count_nonzero(tokens % 5))], hashlib.sha256()
+    for recipe in _RECIPES:
+        whole = WholeModel(network, recipe, engines=lambda: engine)
+        adapters = {vnode: load_state(network, recipe, vnode, None, whole.engines, begin=True) for vnode in whole.owned}
+        for step in (1, 2):
+            weights = {vnode: state.reader(training=True) for vnode, state in (base | adapters).items()}
+            passed = whole.forward(weights, columns, valid, step=step, first_row=0, training=True)
+            whole.backward(passed, {vnode: state.gradients(step) for vnode, state in adapters.items()}, microbatch=0)
+            factor = whole.update(adapters, step).grad_scale
+            digest.update(np.array([*passed.losses, factor, recipe.learning_rate(step)]).tobytes())
+        for state in adapters.values():
+            digest.update(state.to_bytes())
+    return digest.hexdigest()
+
+
+def fixed_base(network: Network) -> Mapping[VNodeId, bytes]:
+    """Returns state objects of a model's frozen VNodes, with pseudo-random weights that are the same on all machines."""
+
+    def weight(vnode: VNodeId, name: str, shape: tuple[int, ...]) -> Array:
+        bound, mean = (2.0 / math.sqrt(shape[-1]), 0.0) if len(shape) > 1 else (0.5, float("bias" not in name))
+        return philox.uniform(seed=0, vnode=vnode, parameter=name, shape=shape, bound=bound) + np.float32(mean)
+
+    return {
+        vnode: StateObject({f"param.{spec.name}": weight(vnode, spec.name, spec.shape) for spec in info.parameters})[:]
+        for vnode, info in network.vnodes.items()
+        if vnode in network.frozen
+    }
