@@ -22,6 +22,7 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Flow, Sleep
 from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
 from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.orchestrator.phase import Phase, allowed
 from dcnr.orchestrator.steps.step import done_before
 from dcnr.pnode.fence import FENCE
@@ -32,7 +33,7 @@ from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import KINDS
 from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
 from dcnr.session.notices import NOTICES
-from dcnr.session.recipe import Recipe
+from dcnr.session.recipe import LORA_INT8, Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import weights_key
 from dcnr.trust.receipts import StepReceipt
@@ -429,6 +430,9 @@ class SessionChecker:
         missing = [v for v in self._oracle.network.order if v not in self.state.placement]
         if missing:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
+        classes = {spot.numeric_class for spot in (*self.state.placement.values(), *self.state.standbys.values())}
+        if self._oracle.recipe.int8_base and classes != {INT8_CLASS}:
+            raise Violation("OneClass", f"{entry.kind} at {entry.index} names the numeric classes {sorted(classes)}")
         if self.state.base.manifest is not None and self.state.base.manifest not in self.manifests:
             self._check_peer_snapshot(self.state.base)
         self._placements[entry.index], self._begun_step = self.state, self.state.base.step
@@ -578,6 +582,9 @@ class SessionChecker:
         oracle = self._oracle
         if isinstance(message, m.OpenMicrobatch | m.Work):
             self._begun_step = max(self._begun_step, message.step)
+        computes = isinstance(message, m.TicketAnswer | m.Contribution)
+        if computes and oracle.recipe.int8_base and LORA_INT8 not in process.capabilities.features:
+            raise Violation("OneClass", "a PNode that is too old for an int8 base was asked to compute")
         match message:
             case m.TensorFrame():
                 oracle.state(message.step)

@@ -178,6 +178,8 @@ class ModelExecutor:
         recipe = Record.from_bytes(task.record.encode()).recipe
         oracle = self._oracle = self._oracles[recipe.seed]
         self.session, self._updates = task.session, task.updates
+        if recipe.int8_base:  # Its kernels are the same on every CPU.
+            self._kernels = self._gpu = ""
         if unnamed := oracle.network.frozen.difference(dict(task.states)):
             raise Violation("Frozen", f"{min(unnamed)} is not loaded from its release")
         weights = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}

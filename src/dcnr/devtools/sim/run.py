@@ -31,7 +31,7 @@ from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key
-from dcnr.session.recipe import FEATURES
+from dcnr.session.recipe import FEATURES, LORA_INT8
 
 ROWS_TRAIN = 50
 WHOLE = Only()
@@ -250,13 +250,16 @@ class ScenarioWorld(World):
         return process
 
     def add_pnode(self, number: int) -> Process:
+        """Add a PNode. The older ones of the scenario have the numbers after its own."""
         plan = self._plan
-        capabilities = capabilities_of(
-            f"pnode-{number + 1}", _class(plan, number), self._memory_bytes, plan.speeds[number]
-        )
+        older = number >= plan.pnodes
+        speed = 0.5 if older else plan.speeds[number]
+        capabilities = capabilities_of(f"pnode-{number + 1}", _class(plan, number), self._memory_bytes, speed)
+        if older:
+            capabilities = replace(capabilities, features=tuple(name for name in FEATURES if name != LORA_INT8))
         if plan.recipe.gradient_bits:
             capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
-        if plan.machines:
+        if plan.machines and not older:
             portable, gpu = plan.machines[number]
             capabilities = replace(
                 capabilities,
@@ -276,7 +279,7 @@ class ScenarioWorld(World):
                 **(community.member(start) if plan.community else {}),
             )
 
-        process = self.spawn("pnode", f"127.0.0.{number + 1}:50051", capabilities, build, speed=plan.speeds[number])
+        process = self.spawn("pnode", f"127.0.0.{number + 1}:50051", capabilities, build, speed=speed)
         return process
 
     def result(self, violation: Violation | None, **stats: Any) -> SeedResult:
@@ -296,8 +299,9 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
     orchestrators = [world.add_orchestrator(number) for number in range(plan.orchestrators)]
     pnodes = [world.add_pnode(number) for number in range(plan.pnodes)]
+    older = [world.add_pnode(plan.pnodes + number) for number in range(plan.older)]
     if plan.community:
-        world.store.objects.update(community.members(pnode.peer for pnode in pnodes))
+        world.store.objects.update(community.members(pnode.peer for pnode in (*pnodes, *older)))
     if plan.trusted:
         world.store.objects.update(community.certificates(pnode.peer for pnode in pnodes[-plan.trusted :]))
     for number, kind in plan.liars:
@@ -344,7 +348,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     allowance_us = _allowance_us(plan, oracles[0].network)
     violation = None
     try:
-        for process in (*orchestrators, *(pnode for pnode in pnodes if pnode not in faults.late)):
+        for process in (*orchestrators, *older, *(pnode for pnode in pnodes if pnode not in faults.late)):
             world.at_us(world.random.randint(0, 500_000), partial(world.start, process))
         for number, client in enumerate(clients):
             world.at_us(world.random.randint(0, 1_000_000 * (1 + number)), client.start)

@@ -14,7 +14,7 @@ from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import Definition
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import INT8, LoRA
 from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.session.recipe import MIXED, Recipe
@@ -76,6 +76,8 @@ class Scenario(Conditions):
     """Number of inference requests for another model, which the same PNodes serve."""
     machines: tuple[tuple[bool, str], ...] = ()
     """For each PNode of :func:`with_mixed_machines`: whether it offers the portable class, and the name of its GPU ('' = none)."""
+    older: int = 0
+    """Number of further PNodes that are too old for an int8 base. They are fast, and no fault strikes them."""
     liars: tuple[tuple[int, str], ...] = ()
     """Index and kind (:data:`dcnr.pnode.audit.misbehaving.KINDS`) of each PNode that misbehaves on purpose. No seed has any by itself.
     Values that differ from the oracle's are then no violation, but counted (``wrong`` in the stats)."""
@@ -132,7 +134,7 @@ def with_mixed_machines(plan: Scenario) -> Scenario:
     exact = draw.choice(("best", MIXED, MIXED))
     return replace(
         plan,
-        recipe=replace(plan.recipe, exact=exact),
+        recipe=replace(plan.recipe, exact="best" if plan.recipe.int8_base else exact),
         machines=tuple((draw.random() < 0.7, draw.choice(("", "", "", "GPU", "5"))) for _ in range(plan.pnodes)),
     )
 
@@ -146,6 +148,26 @@ def with_lora(plan: Scenario) -> Scenario:
         plan = replace(plan, definition=mlp(4, [4, 4], 4).definition())
     second = None if plan.second is None else replace(plan.second, lora=lora)
     return replace(plan, released=True, recipe=replace(plan.recipe, lora=lora), second=second)
+
+
+def with_int8_base(plan: Scenario) -> Scenario:
+    """Return the scenario of :func:`with_lora` with an int8 base, and so with a language model. Its PNodes have several CPU types, and
+    some further ones are too old for it."""
+    draw = random.Random(f"int8 base {plan.recipe.seed}")
+
+    def on_int8(recipe: Recipe) -> Recipe:
+        return replace(recipe, lora=LoRA(rank=2, base_precision=INT8), exact="best", columns=(), eval_top_k=2)
+
+    return replace(
+        plan,
+        definition=gpt(layers=draw.randint(1, 2), dim=4, heads=1, vocab=8, context=4).definition(),
+        context=4,
+        released=True,
+        recipe=on_int8(plan.recipe),
+        second=None if plan.second is None else on_int8(plan.second),
+        classes=3,
+        older=draw.choice((0, 1, 2)),
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,7 +196,7 @@ class Only:
     mixed: int | None = None
     """Switch of a simulator run: 1 selects the variant with several CPU types and GPUs, :func:`with_mixed_machines`."""
     lora: int | None = None
-    """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`."""
+    """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`; 2 on an int8 base."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
@@ -203,7 +225,7 @@ class Only:
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
         plan = with_mixed_machines(plan) if self.mixed else with_contributor_faults(plan) if self.contributors else plan
-        plan = with_lora(plan) if self.lora else plan
+        plan = with_int8_base(plan) if self.lora == 2 else with_lora(plan) if self.lora else plan
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
         return replace(
@@ -388,7 +410,8 @@ def scenario(seed: int) -> Scenario:
     plan = replace(plan, released=random.Random(f"released {seed}").random() < 0.1)
     plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
-    return with_lora(plan) if plan.released and random.Random(f"lora {seed}").random() < 0.5 else plan
+    share = random.Random(f"lora {seed}").random() if plan.released else 1.0
+    return with_int8_base(plan) if share < 0.25 else with_lora(plan) if share < 0.5 else plan
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:
