@@ -91,5 +91,6 @@ def test_rotate(seed, rows, heads, width, magnitude):
     x, cos_sin = noise(seed, rows, heads, 2, width, magnitude=magnitude), noise(seed + 1, rows, 2, width)
     (a, b), (cos, sin) = np.moveaxis(x, 2, 0), np.moveaxis(cos_sin[:, None], 2, 0)
     assert np.array_equal(
-        run(rowwise.rotate, x=x, cos_sin=cos_sin)["x"], np.stack([a * cos - b * sin, b * cos + a * sin], 2)
+        run(rowwise.rotate, x=x, cos_sin=cos_sin, direction=1.0)["x"],
+        np.stack([a * cos - b * sin, b * cos + a * sin], 2),
     )

@@ -33,6 +33,13 @@ def uniform(*, seed: int, vnode: VNodeId, parameter: str, shape: tuple[int, ...]
     return values.astype(np.float32)
 
 
+def dropout_kept(*, seed: int, vnode: VNodeId, step: int, row: int, count: int, rate: float) -> np.ndarray[Any, Any]:
+    """Returns which of the first ``count`` elements of the step's example ``row`` dropout keeps. Each example has its own stream of 32-bit
+    words, and an element is kept if its word is at least ``rate`` * 2**32."""
+    words = stream("dropout", seed, vnode, step, row).random_raw((count + 1) // 2)
+    return words.view(np.uint32)[:count] >= np.uint32(int(rate * 2**32))
+
+
 def rounding(*name: str | int) -> Callable[[int, int], np.ndarray[Any, Any]]:
     """Returns ``draw(part, count)``, which gives int16 noise for stochastic rounding that depends only on ``name`` and ``part``.
 

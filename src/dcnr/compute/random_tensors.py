@@ -6,7 +6,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from dcnr.compute.philox import stream
+from dcnr.compute.philox import dropout_kept, stream
 from dcnr.ids import VNodeId
 from dcnr.model.node_type import ParameterSpec
 
@@ -48,17 +48,12 @@ def initial(spec: ParameterSpec, *, seed: int, vnode: VNodeId, dtype: torch.dtyp
 def dropout_mask(
     *, seed: int, vnode: VNodeId, step: int, first_row: int, shape: tuple[int, ...], rate: float, dtype: torch.dtype
 ) -> Tensor:
-    """Returns a dropout mask [examples, ...] of 0 and 1 / (1 - rate).
-
-    Each example of the step's batch has its own stream of 32-bit words; an element is kept if its word is at least ``rate`` * 2**32.
-    """
+    """Returns a dropout mask [examples, ...] of 0 and 1 / (1 - rate)."""
     mask = torch.empty(shape, dtype=dtype)
-    rows, elements = shape[0], int(np.prod(shape[1:], dtype=np.int64))
-    threshold = np.uint32(int(rate * 2**32))
-    kept = np.empty((rows, elements), dtype=np.bool_)
-    for row in range(rows):
-        words = stream("dropout", seed, vnode, step, first_row + row).random_raw((elements + 1) // 2)
-        np.greater_equal(words.view(np.uint32)[:elements], threshold, out=kept[row])
+    count = int(np.prod(shape[1:], dtype=np.int64))
+    kept = np.empty((shape[0], count), dtype=np.bool_)
+    for row in range(shape[0]):
+        kept[row] = dropout_kept(seed=seed, vnode=vnode, step=step, row=first_row + row, count=count, rate=rate)
     mask.view(-1).copy_(torch.from_numpy(kept).view(-1))
     return mask.mul_(1.0 / (1.0 - rate))
 

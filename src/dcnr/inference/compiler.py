@@ -1,29 +1,29 @@
-"""What the layers of a decoder share while it is built: weights, buffers, the KV cache, and the list of operations so far."""
+"""What the layers of a model share while it is compiled for inference or training: weights, buffers, and the operations so far."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 import numpy as np
 
+from dcnr.ids import VNodeId
 from dcnr.inference.kv_cache import KVCache
 from dcnr.inference.rope import Rope, RopeTable
 from dcnr.kernels.attention import PAGE
-from dcnr.kernels.binding import Call, Kernel, NDArray, aligned
+from dcnr.kernels.binding import Kernel, NDArray, aligned
 from dcnr.kernels.matrix import Matrix, Parameter, read_rows
+from dcnr.kernels.program import Operation
 from dcnr.kernels.target import Target
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.kv_cache_support import state_of
+from dcnr.model.kv_cache_support import matrices_of, state_of
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import WeightFormat
 
 MAX_TOKENS: Final = 128
 """Number of tokens for which a decoder has buffers. A larger batch is computed in parts."""
-Operation = Call | Callable[[int], None]
-"""A kernel call, or a Python function that gets the number of tokens and works on the same buffers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,24 +61,58 @@ class Weights:
         keys = self.keys(info, *names)
         return read_rows([self.parameters[key] for key in keys], " ".join(keys)) if keys else None
 
+    def matrices(self, infos: Iterable[VNodeInfo]) -> dict[str, list[Parameter]]:
+        """The parameters whose rows make up each packed matrix of these VNodes, keyed as :attr:`Compiler.matrices`."""
+        keys = filter(None, (self.keys(info, *names) for info in infos for names in matrices_of(info)))
+        return {" ".join(parts): [self.parameters[key] for key in parts] for parts in keys}
+
+
+@dataclass(frozen=True, slots=True)
+class LoRAFactor:
+    """One of a LoRA adapter's two matrices as the kernels read it, with its rank padded to whole blocks."""
+
+    matrix: NDArray
+    """The matrix as [rank, width]."""
+    scaled: NDArray
+    """The transposed matrix times the adapter's scale."""
+    gradient: NDArray
+
+
+@dataclass(frozen=True, slots=True)
+class LoRAPair:
+    """The LoRA matrices that adapt the outputs from ``first`` on of the layer's parameter ``matrix``."""
+
+    matrix: str
+    first: int
+    a: LoRAFactor
+    b: LoRAFactor
+
 
 @dataclass(slots=True, kw_only=True)
 class Compiler:
-    """The state that :mod:`dcnr.inference.layers` builds a decoder in."""
+    """The state that :mod:`dcnr.inference.layers` builds a decoder in. Training extends it (:mod:`dcnr.qlora.compiler`)."""
 
     backend: Backend
     format: WeightFormat
     weights: Weights
     matrices: Mapping[str, Matrix]
     """The packed matrices, by their keys in ``weights``, joined by spaces."""
-    kv_cache: KVCache
+    kv_cache: KVCache | None
+    """The KV cache; ``None`` = the tokens are whole sequences, as in training."""
     context: int
     locations: NDArray = field(default_factory=lambda: np.zeros((MAX_TOKENS, 2), np.int64))
-    """The slot and position of each token of the step."""
+    """Each token's slot in the KV cache, or without one the length of its sequence; and its position. Buffers have as many rows."""
+    adapters: Mapping[VNodeId, Sequence[LoRAPair]] = field(default_factory=dict)
+    """The LoRA matrices that are being trained, by the layer that they adapt."""
     operations: list[Operation] = field(default_factory=list)
     ropes: dict[Rope, tuple[RopeTable, NDArray]] = field(default_factory=dict)
     """For each kind of RoPE, its table and the buffer that gets the table's rows for the step's positions."""
     _temporaries: dict[tuple[Any, ...], NDArray] = field(default_factory=dict)
+
+    @property
+    def tokens(self) -> int:
+        """The number of tokens for which the buffers have rows."""
+        return len(self.locations)
 
     def call(self, kernel: Kernel, **arguments: NDArray | float) -> None:
         assert self.backend.target is not None
@@ -89,6 +123,7 @@ class Compiler:
 
     def state(self, info: VNodeInfo) -> list[NDArray]:
         """Allocates the state that a VNode's type declares: [pages, *shape, PAGE] if it is per token, and otherwise [slots, *shape]."""
+        assert self.kv_cache is not None
         arrays = []
         for spec in state_of(info):
             dtype = self.format.activation_dtype if spec.quantized else "float32"
@@ -101,18 +136,31 @@ class Compiler:
     def temporary(self, name: str, *shape: int, dtype: Any = np.float32) -> NDArray:
         """A buffer for use within one VNode. Other VNodes get the same one."""
         if (key := (name, shape, dtype)) not in self._temporaries:
-            self._temporaries[key] = aligned(shape, dtype)
+            self._temporaries[key] = self._allocate_temporary(shape, dtype)
         return self._temporaries[key]
+
+    def _allocate_temporary(self, shape: tuple[int, ...], dtype: Any) -> NDArray:
+        return aligned(shape, dtype)
+
+    def saved(self, name: str, *shape: int) -> NDArray:
+        """A buffer that a VNode's forward pass writes and its backward pass reads. In inference it is a :meth:`temporary`."""
+        return self.temporary(name, *shape)
+
+    def gradient(self, like: NDArray) -> NDArray:
+        """A new buffer for the gradient of ``like``."""
+        return aligned(like.shape, np.float32)
 
     def rope(self, rope: Rope) -> NDArray:
         """The buffer [tokens, 2, head size / 2] with the cosines and sines of the step's positions."""
         if rope not in self.ropes:
-            self.ropes[rope] = RopeTable(rope), aligned((MAX_TOKENS, 2, rope.size // 2), np.float32)
+            self.ropes[rope] = RopeTable(rope), aligned((self.tokens, 2, rope.size // 2), np.float32)
         return self.ropes[rope][1]
 
 
-Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], None]
-"""Appends the operations that compute a VNode's output from its inputs."""
+Backward = Callable[[NDArray], Sequence[NDArray]]
+"""Appends the operations that compute the gradients of a VNode's inputs from that of its output, which stays unchanged, and returns them."""
+Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], Backward | None]
+"""Appends the operations that compute a VNode's output from its inputs. Returns its backward pass, if it has one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

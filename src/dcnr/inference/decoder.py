@@ -11,17 +11,17 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Operation, Weights
+from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Weights
 from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import add_layer, is_view
 from dcnr.kernels.attention import PAGE
-from dcnr.kernels.binding import Call, NDArray, aligned
+from dcnr.kernels.binding import NDArray, aligned
 from dcnr.kernels.matrix import Parameter
 from dcnr.kernels.packing import CacheFile, load_matrices
-from dcnr.kernels.program import Program
+from dcnr.kernels.program import programs
 from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
-from dcnr.model.kv_cache_support import matrices_of, serving_bytes, state_of, why_no_kv_cache
+from dcnr.model.kv_cache_support import serving_bytes, state_of, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
@@ -69,14 +69,11 @@ class Decoder:
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
-        names = [(info, names) for info in infos for names in matrices_of(info)]
-        keys = filter(None, (found.keys(info, *each) for info, each in names))
-        sources = {" ".join(parts): [weights[key] for key in parts] for parts in keys}
         compiler = Compiler(
             backend=self.backend,
             format=WEIGHT_FORMATS[precision],
             weights=found,
-            matrices=load_matrices(sources, precision, packed, on_progress),
+            matrices=load_matrices(found.matrices(infos), precision, packed, on_progress),
             kv_cache=self.kv_cache,
             context=self.context,
         )
@@ -120,19 +117,11 @@ class Decoder:
                 split, self._live = len(compiler.operations), [self._tokens, self._locations, *buffers.live()]
         self._outputs = [buffers[value] for value in results]
         operations = compiler.operations
-        self._whole, self._body, self._head = map(self._programs, (operations, operations[:split], operations[split:]))
+        self._whole, self._body, self._head = (
+            programs(part, MAX_TOKENS, self.backend.threads, self.backend.target)
+            for part in (operations, operations[:split], operations[split:])
+        )
         """All operations; those up to the last VNode with state, which every token needs; and the later ones, which only its logits need."""
-
-    def _programs(self, operations: Sequence[Operation]) -> list[Callable[[int], None]]:
-        """Joins each run of kernel calls into one program."""
-        programs: list[Callable[[int], None]] = []
-        for native, run in itertools.groupby(operations, lambda operation: isinstance(operation, Call)):
-            group = list(run)
-            if native and self.backend.target is not None:
-                calls = [call for call in group if isinstance(call, Call)]
-                programs.append(Program(calls, MAX_TOKENS, self.backend.threads, self.backend.target))
-            programs += (function for function in group if not isinstance(function, Call))
-        return programs
 
     # --- steps -----------------------------------------------------------------------------------------------
 

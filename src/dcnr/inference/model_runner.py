@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 import logging
 import math
 from collections.abc import Callable, Sequence
@@ -19,15 +17,13 @@ from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
 from dcnr.inference.serving_class import backend_for, serving_class
-from dcnr.inference.stored_weights import StoredWeights
+from dcnr.inference.stored_weights import StoredWeights, packed_file
 from dcnr.kernels.binding import NDArray
-from dcnr.kernels.packing import CacheFile, matrix_class
+from dcnr.kernels.packing import CacheFile
 from dcnr.model.kv_cache_support import KV_SLOTS, serving_bytes, state_of
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.runtime.ports import PACKED
 
 logger = logging.getLogger(__name__)
 
@@ -137,16 +133,7 @@ def _load_torch(backend: Backend) -> str:
 
 
 def _packed_file(written: Network, settings: dict[str, Any], vnodes: Sequence[VNodeId]) -> CacheFile | None:
-    """The cache file of the packed weights, whose name is a hash of all that they depend on. Weight files are named by their content."""
-    if not settings.get("packed_folder"):
+    if not (folder := settings.get("packed_folder")):
         return None
-    files = sorted((vnode, Path(path).name) for vnode, path in settings["files"].items())
-    known_answer, layout = (
-        WEIGHT_FORMATS[settings["precision"]].known_answer,
-        matrix_class(settings["precision"]).LAYOUT,
-    )
-    facts = [known_answer, layout, written.id, settings["rewrites"], files, vnodes]
-    own = hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
-    return CacheFile(
-        Path(settings["packed_folder"]) / own, [name for _, name in files], settings.get("packed_bytes_most", math.inf)
-    )
+    rewrites, files, most_bytes = settings["rewrites"], settings["files"], settings.get("packed_bytes_most", math.inf)
+    return packed_file(written, rewrites, files, vnodes, settings["precision"], Path(folder), most_bytes)

@@ -1,9 +1,11 @@
-"""Reads a model's weights lazily from the files of its VNodes, a few rows at a time."""
+"""Reads a model's weights lazily from the files of its VNodes, a few rows at a time, and names the file of their packed form."""
 
 from __future__ import annotations
 
+import hashlib
+import json
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -13,9 +15,12 @@ import numpy as np
 
 from dcnr.ids import VNodeId
 from dcnr.kernels.matrix import Parameter
+from dcnr.kernels.packing import CacheFile, matrix_class
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.runtime.ports import PACKED
 from dcnr.runtime.tensors import widened
 from dcnr.session import state_format
 
@@ -44,8 +49,8 @@ class StoredWeights(Mapping[str, Parameter]):
     """A model's weights by ``<node id>.<name>``, with the ids of the model file and LoRA adapters merged into their layers. Reading from
     unusable files raises ``ValueError`` or ``OSError``."""
 
-    def __init__(self, trained: Network, files: Mapping[VNodeId, str]) -> None:
-        """``trained``: the rewritten model to whose VNodes the files belong."""
+    def __init__(self, trained: Network, files: Mapping[VNodeId, str | bytes]) -> None:
+        """``trained``: the rewritten model to whose VNodes the files belong. ``files``: the path or the content of each."""
         self._network, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
         self._offsets: dict[VNodeId, dict[str, tuple[int, str]]] = {}
@@ -88,8 +93,8 @@ class StoredWeights(Mapping[str, Parameter]):
         if vnode not in self._offsets:
             self._offsets[vnode] = self._locate(vnode)
         (offset, dtype), row = self._offsets[vnode][spec.name], math.prod(spec.shape[1:])
-        rows = np.fromfile(
-            self._files[vnode], dtype, (end - first) * row, offset=offset + first * row * np.dtype(dtype).itemsize
+        rows = _elements(
+            self._files[vnode], dtype, (end - first) * row, offset + first * row * np.dtype(dtype).itemsize
         )
         return (rows if rows.itemsize > 2 else widened(rows)).reshape(end - first, *spec.shape[1:])
 
@@ -97,12 +102,14 @@ class StoredWeights(Mapping[str, Parameter]):
         """Validates the header of a VNode's file, and returns the offset and dtype of each parameter."""
         if vnode not in self._files:
             raise ValueError(f"the weights of VNode {vnode} are missing")
-        path, specs = (
-            Path(self._files[vnode]),
+        file, specs = (
+            self._files[vnode],
             {f"param.{spec.name}": spec for spec in self._network.vnodes[vnode].parameters},
         )
-        with path.open("rb") as file:
-            header, start = state_format.read_header(file.read(state_format.HEADER_BYTES_MOST))
+        size_bytes = Path(file).stat().st_size if isinstance(file, str) else len(file)
+        header, start = state_format.read_header(
+            _elements(file, "u1", min(size_bytes, state_format.HEADER_BYTES_MOST), 0).data
+        )
         for key in sorted({key for key in header if key.startswith("param.")} ^ specs.keys()):
             raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
         offsets = {}
@@ -111,10 +118,35 @@ class StoredWeights(Mapping[str, Parameter]):
                 case {"dtype": str(dtype), "shape": shape, "data_offsets": [int(first), int(last)]} if (
                     dtype in _DTYPES
                     and shape == list(spec.shape)
-                    and 0 <= first <= last <= path.stat().st_size - start
+                    and 0 <= first <= last <= size_bytes - start
                     and last - first == spec.elements * state_format.ITEM_BYTES[dtype]
                 ):
                     offsets[spec.name] = start + first, _DTYPES[dtype]
                 case other:
                     raise ValueError(f"tensor {key!r} is {other}, expected floats of the shape {list(spec.shape)}")
         return offsets
+
+
+def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
+    if isinstance(file, str):
+        return np.fromfile(file, dtype, count, offset=offset)
+    return np.frombuffer(file, dtype, count, offset)
+
+
+def packed_file(
+    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, str], vnodes: Sequence[VNodeId], precision: str, folder: Path,
+    most_bytes: float,
+) -> CacheFile:  # fmt: skip
+    """The cache file of the packed weights of ``vnodes``, whose name is a hash of all that they depend on. ``files`` are named by their
+    content, and belong to the VNodes of the model ``written`` after ``rewrites``."""
+    names = sorted((vnode, Path(path).name) for vnode, path in files.items())
+    facts = [
+        WEIGHT_FORMATS[precision].known_answer,
+        matrix_class(precision).LAYOUT,
+        written.id,
+        rewrites,
+        names,
+        vnodes,
+    ]
+    own = hashlib.sha256(json.dumps(facts).encode()).hexdigest() + PACKED
+    return CacheFile(folder / own, [name for _, name in names], most_bytes)

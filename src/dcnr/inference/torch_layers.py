@@ -80,6 +80,7 @@ def paged_attention(
 ) -> None:
     """Attends to the KV cache, which has fp16 in place of the kernels' int16. The arguments are those of the native layer."""
     _, heads, size = y.shape
+    assert compiler.kv_cache is not None
     kv_heads, locations, tables = (qkv.shape[1] - heads) // 2, compiler.locations, compiler.kv_cache.tables
     pages = state[0].reshape(len(state[0]), -1).view(f"float{8 * state[0].itemsize}")
     cache = pages[:, : PAGE * 2 * kv_heads * size].reshape(-1, PAGE, 2 * kv_heads, size)

@@ -14,6 +14,7 @@ from dcnr.kernels.language import (
     I16,
     I32,
     I64,
+    LANES,
     Array,
     Value,
     Variable,
@@ -33,6 +34,7 @@ _ROUND: Final = 1.5 * 2**23
 _LN2_HIGH: Final = 355 / 512
 """The first bits of ln 2, whose products with small integers are exact."""
 _LN2: Final = 0.6931471805599453
+_SQRT_HALF_BITS: Final = 0x3F3504F3
 _EXP_RANGE: Final = (-60.0, 80.0)
 _ERFC: Final = (0.3275911, (1.061405429, -1.453152027, 1.421413741, -0.284496736, 0.254829592, 0.0))
 """Abramowitz and Stegun, formula 7.1.26, whose error is below 1.5e-7."""
@@ -63,12 +65,24 @@ def total(x: Array, term: Callable[[Value], Value]) -> Value:
     return fold(sums.get())
 
 
+def dot(a: Array, b: Array) -> Value:
+    return total(a, lambda at: a.read(at) * b.read(at))
+
+
+def largest(x: Array) -> Value:
+    """The largest element of ``x``."""
+    found = Variable(constant(-math.inf, F32).splat(LANES))
+    for at in x.chunks():
+        found.set(at_least(found.get(), select(x.inside(at), x.read(at), -math.inf)))
+    return fold(found.get(), at_least)
+
+
 def largest_magnitude(x: Array, term: Callable[[Value], Value]) -> Value:
     """The largest absolute value of ``term(at)`` over the chunks of ``x``. Bits are compared as integers, so that a NaN wins."""
-    largest = Variable(zeros(I32))
+    found = Variable(zeros(I32))
     for at in x.chunks():
-        largest.set(at_least(largest.get(), term(at).view(I32) & 0x7FFFFFFF))
-    return fold(largest.get(), at_least).view(F32)
+        found.set(at_least(found.get(), term(at).view(I32) & 0x7FFFFFFF))
+    return fold(found.get(), at_least).view(F32)
 
 
 def sqrt(x: Value) -> Value:
@@ -105,6 +119,15 @@ def exp(x: Value) -> Value:
     rest = clamped - power * _LN2_HIGH - power * (_LN2 - _LN2_HIGH)
     series = _polynomial(rest, [1 / math.factorial(order) for order in range(6, -1, -1)])
     return select(x < least, 0.0, series * ((shifted.view(I32) + 127) << 23).view(F32))
+
+
+def log(x: Value) -> Value:
+    """The natural logarithm of a positive normal number: its binary exponent, and the series of 2 artanh for the rest. A NaN stays."""
+    exponent = (x.view(I32) - _SQRT_HALF_BITS) >> 23
+    rest = (x.view(I32) - (exponent << 23)).view(F32)
+    ratio = (rest - 1.0) / (rest + 1.0)
+    series = ratio * _polynomial(square(ratio), [2 / order for order in range(9, 0, -2)])
+    return exponent.cast("sitofp", F32) * _LN2 + series + 0.0 * x
 
 
 def sigmoid(x: Value) -> Value:

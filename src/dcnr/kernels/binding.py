@@ -32,6 +32,8 @@ class Call:
     words: NDArray
     arrays: tuple[NDArray, ...]
     """The arrays whose addresses are in ``words``, which must stay alive."""
+    written: tuple[NDArray, ...]
+    """Those of the arrays that the kernel writes."""
     rows: int
     """The size of the axis :data:`ROWS`."""
     units: int
@@ -65,13 +67,14 @@ class Kernel:
             raise ValueError(f"{self.body.__name__} takes {', '.join(self.parameters)}, found {', '.join(arguments)}")
         sizes: dict[str, int] = {}
         words: list[int] = []
-        arrays, dtypes = [], []
+        arrays, written, dtypes = [], [], []
         for name, parameter in self.parameters.items():
             argument = arguments[name]
             if parameter.axes is not None:
                 array = self._checked(name, argument, sizes)
                 words += array.ctypes.data, array.strides[0] // array.itemsize, *array.shape
                 arrays.append(array)
+                written += [array] if parameter.written else []
                 dtypes.append(_dtype(array))
             elif parameter.dtypes == ("f32",):
                 words.append(int(np.float32(argument).view(np.int32)))
@@ -83,6 +86,7 @@ class Kernel:
             function=_compiled(self, tuple(dtypes), target),
             words=np.array(words, np.int64),
             arrays=tuple(arrays),
+            written=tuple(written),
             rows=sizes[ROWS],
             units=math.prod(sizes[axis] for axis in self.units if axis != ROWS),
             by_rows=ROWS in self.units,

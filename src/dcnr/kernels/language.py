@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import operator
 import struct
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -92,6 +93,7 @@ class Value:
     __floordiv__, __mod__ = _operator("udiv"), _operator("urem")
     """Division and remainder of integers that are not negative."""
     __and__, __or__, __xor__, __lshift__ = _operator("and"), _operator("or"), _operator("xor"), _operator("shl")
+    __rshift__ = _operator("ashr")
     __lt__ = _operator("icmp slt", "fcmp olt", compares=True)
     __gt__ = _operator("icmp sgt", "fcmp ogt", compares=True)
     __le__ = _operator("icmp sle", "fcmp ole", compares=True)
@@ -228,13 +230,17 @@ class Array:
 
     def __getitem__(self, indexes: Index | tuple[Index, ...]) -> Array:
         first, *others = indexes if isinstance(indexes, tuple) else (indexes,)
-        stride = self.stride
-        if stride is None:
-            stride = 1
-            for size in self.shape[1:]:
-                stride = stride * size
-        inner = Array(self.address(first * stride), self.kind, self.shape[1:])
+        inner = Array(self.address(first * self.step), self.kind, self.shape[1:])
         return inner[tuple(others)] if others else inner
+
+    @property
+    def step(self) -> Index:
+        """The distance of two sub-arrays in elements."""
+        return functools.reduce(operator.mul, self.shape[1:], 1) if self.stride is None else self.stride
+
+    def rows(self, first: Index, end: Index) -> Array:
+        """The sub-arrays from ``first`` up to ``end``."""
+        return Array(self[first].pointer, self.kind, (end - first, *self.shape[1:]), self.stride)
 
     def size(self, axis: int) -> Value:
         return _index(self.shape[axis])
@@ -283,6 +289,11 @@ def scratch(kind: str, *shape: int) -> Array:
     for size in shape:
         count *= size
     return Array(_allocate(f"[{count} x {kind}]"), kind, shape)
+
+
+def sized_scratch(kind: str, rows: Value, columns: int) -> Array:
+    """A :func:`scratch` matrix whose height is not known while tracing. It takes memory until the kernel returns: call it outside loops."""
+    return Array(emit(f"alloca [{columns} x {kind}], {rows}, align 64", "ptr"), kind, (rows, columns))
 
 
 def _copy(into: Value, source: Value, size_bytes: Value) -> None:

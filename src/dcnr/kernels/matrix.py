@@ -46,6 +46,8 @@ class Matrix(ABC):
     """Identifies the order of the bytes in a cache file. Raise its first number with any other change of that order."""
     MATMUL: ClassVar[Kernel]
     """The kernel that takes :attr:`arrays`, and ``x``, ``affine``, ``bias`` and ``y`` as :func:`dcnr.kernels.linear.matmul` does."""
+    MATMUL_BACKWARD: ClassVar[Kernel]
+    """For a format that LoRA trains on, the kernel that takes :attr:`arrays` as :func:`dcnr.kernels.linear_backward.matmul` does."""
 
     def __init__(self, format: WeightFormat, parts: Sequence[Parameter], allocate: Allocate) -> None:
         """Allocates the arrays for the concatenated rows of ``parts``, which are not read."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import itertools
 import sys
 import threading
 from collections.abc import Callable, Sequence
@@ -22,12 +23,29 @@ from dcnr.kernels.target import Target, compile_function
 
 _SERIAL_COST: Final = 100_000
 """The cost (:attr:`Call.cost`) up to which one thread does a whole call faster than two that must exchange its data."""
-_TASK_COST: Final = 8_000_000
+TASK_COST: Final = 8_000_000
 """The largest cost of a task, a fraction of a millisecond: cores may differ in speed, and each call ends with its slowest task."""
 _SPINS: Final = 2000
 """Polls after which a waiting thread offers its core to others, among them perhaps the thread for which it waits."""
+_CACHED_TOKENS: Final = 128
+"""Number of tokens up to which a program keeps all its tables. Longer runs take much longer than it takes to make one."""
 _FUNCTION, _WORDS, _ROWS, _UNITS, _FIRST_TASK, _END_TASK = range(_COLUMNS := 6)
 """The columns of a program's table, which has one row per call."""
+Operation = Call | Callable[[int], None]
+"""A kernel call, or a Python function that gets the number of tokens and works on the same buffers."""
+
+
+def programs(
+    operations: Sequence[Operation], max_tokens: int, threads: int, target: Target | None
+) -> list[Callable[[int], None]]:
+    """Joins each run of kernel calls among ``operations`` into one :class:`Program`."""
+    joined: list[Callable[[int], None]] = []
+    for native, run in itertools.groupby(operations, lambda operation: isinstance(operation, Call)):
+        group = list(run)
+        if native and target is not None:
+            joined.append(Program([call for call in group if isinstance(call, Call)], max_tokens, threads, target))
+        joined += (function for function in group if not isinstance(function, Call))
+    return joined
 
 
 class Program:
@@ -43,12 +61,14 @@ class Program:
     def __call__(self, tokens: int) -> None:
         """Runs all calls for the first ``tokens`` tokens."""
         if (table := self._tables.get(tokens)) is None:
+            if tokens > _CACHED_TOKENS:
+                self._tables.clear()
             table = self._tables[tokens] = self._table(tokens)
         # New counters, because a thread that wakes up late still reads those of an earlier run.
         counters = aligned((16,), np.int64)
         arguments = table.ctypes.data, int(table[-1, _END_TASK]), counters.ctypes.data, _yield_function()
 
-        def work(_alive: object = (self, counters)) -> None:
+        def work(_alive: object = (self, table, counters)) -> None:
             self._work(*arguments)  # ctypes releases the GIL.
 
         if table[-1, _END_TASK] > len(table):
@@ -63,7 +83,7 @@ class Program:
         for call in self._calls:
             rows = call.rows // self._max_tokens * tokens
             units, cost = call.units * (rows if call.by_rows else 1), call.cost * rows
-            tasks = self._threads * -(-cost // (_TASK_COST * self._threads)) if cost > _SERIAL_COST else 1
+            tasks = self._threads * -(-cost // (TASK_COST * self._threads)) if cost > _SERIAL_COST else 1
             first, end = end, end + min(tasks, units)
             table.append((call.function, call.words.ctypes.data, rows, units, first, end))
         return np.array(table, np.int64)

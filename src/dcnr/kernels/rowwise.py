@@ -7,19 +7,20 @@ import operator
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dcnr.kernels.arithmetic import at_least, exp, fold, normal_cdf, sigmoid, sqrt, square, total
+from dcnr.kernels.arithmetic import at_least, exp, largest, normal_cdf, sigmoid, sqrt, square, total
 from dcnr.kernels.binding import Kernel, Sizes, kernel
-from dcnr.kernels.language import F32, LANES, Array, Value, Variable, constant, loop, select, when
+from dcnr.kernels.language import F32, Array, Value, Variable, constant, loop, select, when
 
-_GELU_TANH: Final = (2 * math.sqrt(2 / math.pi), 0.044715)
+GELU_TANH: Final = (2 * math.sqrt(2 / math.pi), 0.044715)
 
 
-def _per_element(cost: int) -> Callable[[Sizes], int]:
+def per_element(cost: int) -> Callable[[Sizes], int]:
+    """Returns the cost function of a kernel that spends ``cost`` on each element of a row."""
     return lambda sizes: cost * sizes["width"] * sizes.get("heads", 1)
 
 
 def _unary(function: Callable[[Value], Value]) -> Kernel:
-    @kernel(units="rows", cost=_per_element(60), x="f32[rows, width]", y="out f32[rows, width]")
+    @kernel(units="rows", cost=per_element(60), x="f32[rows, width]", y="out f32[rows, width]")
     def unary(first: Value, end: Value, x: Array, y: Array) -> None:
         for row in loop(first, end):
             for at in x.chunks():
@@ -29,7 +30,7 @@ def _unary(function: Callable[[Value], Value]) -> Kernel:
 
 
 def _binary(function: Callable[[Value, Value], Value]) -> Kernel:
-    @kernel(units="rows", cost=_per_element(20), a="f32[rows, width]", b="f32[rows, width]", y="out f32[rows, width]")
+    @kernel(units="rows", cost=per_element(20), a="f32[rows, width]", b="f32[rows, width]", y="out f32[rows, width]")
     def binary(first: Value, end: Value, a: Array, b: Array, y: Array) -> None:
         for row in loop(first, end):
             for at in a.chunks():
@@ -44,7 +45,7 @@ UNARY: Final[Mapping[str, Kernel]] = {
     "silu": _unary(lambda x: x * sigmoid(x)),
     "tanh": _unary(lambda x: 2.0 * sigmoid(2.0 * x) - 1.0),
     "gelu": _unary(lambda x: x * normal_cdf(x)),
-    "gelu_tanh": _unary(lambda x: x * sigmoid(_GELU_TANH[0] * (x + _GELU_TANH[1] * x * x * x))),
+    "gelu_tanh": _unary(lambda x: x * sigmoid(GELU_TANH[0] * (x + GELU_TANH[1] * x * x * x))),
 }
 """The activations ``y = f(x)``."""
 BINARY: Final[Mapping[str, Kernel]] = {
@@ -55,7 +56,7 @@ BINARY: Final[Mapping[str, Kernel]] = {
 """The elementwise functions ``y = f(a, b)``. ``y`` may be ``a``."""
 
 
-@kernel(units="rows", cost=_per_element(20), x="f32[rows, width]", factor="f32", y="out f32[rows, width]")
+@kernel(units="rows", cost=per_element(20), x="f32[rows, width]", factor="f32", y="out f32[rows, width]")
 def scale(first: Value, end: Value, x: Array, factor: Value, y: Array) -> None:
     for row in loop(first, end):
         for at in x.chunks():
@@ -64,7 +65,7 @@ def scale(first: Value, end: Value, x: Array, factor: Value, y: Array) -> None:
 
 @kernel(
     units="rows",
-    cost=_per_element(30),
+    cost=per_element(30),
     x="f32[rows, heads, width]",
     gain="f32[heads, width]",
     bias="f32[heads, width]",
@@ -74,24 +75,25 @@ def scale(first: Value, end: Value, x: Array, factor: Value, y: Array) -> None:
 )
 def norm(first: Value, end: Value, x: Array, gain: Array, bias: Array, eps: Value, centered: Value, y: Array) -> None:
     """RMSNorm of the last axis, or LayerNorm if ``centered``. ``y`` may be ``x``."""
-    width = x.size(2).cast("sitofp", F32)
     for row in loop(first, end):
         for head in loop(0, x.size(1)):
-            _normalize(x[row, head], gain[head], bias[head], y[row, head], eps, centered > 0, width)
+            mean, factor = mean_and_factor(x[row, head], eps, centered > 0)
+            for at in x.chunks():
+                normalized = (x[row, head].read(at) - mean) * factor
+                y[row, head].write(at, normalized * gain[head].read(at) + bias[head].read(at))
 
 
-def _normalize(x: Array, gain: Array, bias: Array, y: Array, eps: Value, centered: Value, width: Value) -> None:
-    mean = Variable(constant(0.0, F32))
+def mean_and_factor(x: Array, eps: Value, centered: Value) -> tuple[Value, Value]:
+    """Returns what a norm subtracts from ``x``, and the inverse standard deviation by which it multiplies the rest."""
+    width, mean = x.size(0).cast("sitofp", F32), Variable(constant(0.0, F32))
     with when(centered):
         mean.set(total(x, x.read) / width)
     variance = total(x, lambda at: select(x.inside(at), square(x.read(at) - mean.get()), 0.0)) / width
     # Adding 0 times the variance turns its overflow into NaN. Otherwise the result would be a plausible 0.
-    factor = 1.0 / sqrt(variance + eps) + 0.0 * variance
-    for at in x.chunks():
-        y.write(at, (x.read(at) - mean.get()) * factor * gain.read(at) + bias.read(at))
+    return mean.get(), 1.0 / sqrt(variance + eps) + 0.0 * variance
 
 
-@kernel(units="rows", cost=_per_element(80), x="f32[rows, width]", factors="f32[rows, 1]", y="out f32[rows, width]")
+@kernel(units="rows", cost=per_element(80), x="f32[rows, width]", factors="f32[rows, 1]", y="out f32[rows, width]")
 def softmax(first: Value, end: Value, x: Array, factors: Array, y: Array) -> None:
     """The softmax of each row times its positive factor. Elements may be minus infinity. ``y`` may be ``x``."""
     for row in loop(first, end):
@@ -99,10 +101,7 @@ def softmax(first: Value, end: Value, x: Array, factors: Array, y: Array) -> Non
 
 
 def _softmax(x: Array, factor: Value, y: Array) -> None:
-    largest = Variable(constant(-math.inf, F32).splat(LANES))
-    for at in x.chunks():
-        largest.set(at_least(largest.get(), select(x.inside(at), x.read(at), -math.inf)))
-    top = fold(largest.get(), at_least)
+    top = largest(x)
     for at in x.chunks():
         y.write(at, exp((x.read(at) - top) * factor))
     normalizer = 1.0 / total(y, y.read)
@@ -110,12 +109,20 @@ def _softmax(x: Array, factor: Value, y: Array) -> None:
         y.write(at, y.read(at) * normalizer)
 
 
-@kernel(units="rows", cost=_per_element(40), x="out f32[rows, heads, 2, width]", cos_sin="f32[rows, 2, width]")
-def rotate(first: Value, end: Value, x: Array, cos_sin: Array) -> None:
-    """Applies RoPE in place: the two halves of each head are rotated by the cosines and sines in ``cos_sin``."""
+@kernel(
+    units="rows",
+    cost=per_element(40),
+    x="out f32[rows, heads, 2, width]",
+    cos_sin="f32[rows, 2, width]",
+    direction="f32",
+)
+def rotate(first: Value, end: Value, x: Array, cos_sin: Array, direction: Value) -> None:
+    """Applies RoPE in place: the two halves of each head are rotated by the cosines and sines in ``cos_sin``. ``direction`` is 1, or
+    -1 for the gradient."""
     for row in loop(first, end):
         for head in loop(0, x.size(1)):
             for at in x.chunks():
                 a, b, cos, sin = (part[half].read(at) for part in (x[row, head], cos_sin[row]) for half in (0, 1))
+                sin = sin * direction
                 x[row, head, 0].write(at, a * cos - b * sin)
                 x[row, head, 1].write(at, b * cos + a * sin)

@@ -25,10 +25,8 @@ def why_no_int8_base(network: Network) -> str:
     loss = network.vnodes[definition.costs[0].node_id]
     if loss.node.type != FUSED_HEAD and loss.settings.get("cost_function") != "ce_logits":
         return f"the loss {loss.node.id!r} is not a cross entropy of logits"
-    tokens = (*definition.inputs, *network.cost_targets())
-    if len({entry.name for entry in definition.inputs}) != 1 or any(
-        (spec.dtype, spec.shape) != ("int64", tokens[0].shape[:1]) for spec in tokens
-    ):
+    (target,), inputs = network.cost_targets(), {(entry.name, entry.dtype, entry.shape) for entry in definition.inputs}
+    if len(target.shape) != 1 or inputs != {(definition.inputs[0].name, "int64", target.shape)}:
         return "the model does not predict a sequence of tokens from one"
     needed, others = network.upstream([loss.node.id]), {loss.node.id, *network.adapter_vnodes}
     for vnode in network.order:
@@ -42,7 +40,8 @@ def why_no_int8_base(network: Network) -> str:
 def _why_no_backward(info: VNodeInfo) -> str:
     if not (families := kernel_families(info)) or not WITH_BACKWARD.issuperset(families):
         return f"of type {info.node.type!r} has no backward kernel"
-    if other := {spec.dtype for spec in (*info.outputs, *info.parameters)} - {"float32"}:
+    dtypes = {spec.dtype for spec in info.outputs} | {spec.dtype for spec in info.parameters}
+    if other := dtypes - {"float32"}:
         return f"computes in {min(other)}, and the kernels in float32"
     return why_mixes_positions(info)
 

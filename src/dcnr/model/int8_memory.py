@@ -14,7 +14,7 @@ from dcnr.model.types import CATALOGUE
 
 WORKER_BYTES: Final = 100 << 20
 """Memory of a data-parallel worker process without tensors: the interpreter, NumPy, LLVM and the kernels."""
-_LOGITS_ROWS: Final = 128
+LOGITS_ROWS: Final = 128
 """Number of positions whose logits exist at a time."""
 
 
@@ -48,7 +48,7 @@ def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int,
     for info in (network.vnodes[vnode] for vnode in vnodes):
         if info.node.type == FUSED_HEAD or info is head:
             vocabulary = network.vnodes[info.tied_to or info.node.id].parameters[0].shape[0]
-            logits = 6 * _LOGITS_ROWS * vocabulary
+            logits = 6 * LOGITS_ROWS * vocabulary
         elif info.node.id in network.frozen:
             operands = max(operands, _activation_bytes(info) // 2)
     largest = max(_group_bytes(network, vnodes).values(), default=0)

@@ -1,7 +1,7 @@
-"""The inference implementations of the node types. Each appends operations on buffers [tokens, ..] to a :class:`Compiler`.
+"""The native implementations of the node types, for inference and for LoRA. Each appends operations on buffers [tokens, ..] to a :class:`Compiler`.
 
-Each module of this package is a kernel family: it has the family's name, and a :class:`KernelFamily` as ``FAMILY``. A node type without one
-runs in torch (:mod:`dcnr.inference.torch_layers`), which is imported only then.
+A kernel family is the module of its name, with a :class:`KernelFamily` as ``FAMILY``; its larger layers have modules of their own. A node type
+without one runs in torch (:mod:`dcnr.inference.torch_layers`), which is imported only then.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import importlib
 from collections.abc import Sequence
 from typing import Final
 
-from dcnr.inference.compiler import Backend, Compiler, KernelFamily, Layer
+from dcnr.inference.compiler import Backend, Backward, Compiler, KernelFamily, Layer
 from dcnr.kernels.binding import NDArray
 from dcnr.model.kv_cache_support import kernel_families
 from dcnr.model.network import VNodeInfo
@@ -34,14 +34,16 @@ def runs_in_torch(info: VNodeInfo, backend: Backend) -> bool:
     return not is_view(info) and _layer(info, backend) is None
 
 
-def add_layer(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]) -> None:
-    """Appends the operations of a VNode that is no view."""
+def add_layer(
+    compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]
+) -> Backward | None:
+    """Appends the operations of a VNode that is no view. Returns its backward pass, if it has one."""
     if (layer := _layer(info, compiler.backend)) is None:
         from dcnr.inference import torch_layers
 
         compiler.operations.append(torch_layers.by_training_kernel(compiler, info, inputs, outputs))
-    else:
-        layer(compiler, info, inputs, outputs[0])
+        return None
+    return layer(compiler, info, inputs, outputs[0])
 
 
 def _layer(info: VNodeInfo, backend: Backend) -> Layer | None:

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import DTypeLike
 
 from dcnr.errors import UsageError
-from dcnr.kernels import linear
+from dcnr.kernels import linear, linear_backward
 from dcnr.kernels.arithmetic import LEAST_SCALE
 from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.linear import BLOCK, PLANES
@@ -34,6 +34,7 @@ class GroupedMatrix(Matrix):
 
     LAYOUT = (1, PLANES, PANEL, GROUP)
     MATMUL = linear.matmul
+    MATMUL_BACKWARD = linear_backward.matmul
 
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:
         if (self.format.weight_dtype == "int8") != (self.format.activation_dtype == "int16"):

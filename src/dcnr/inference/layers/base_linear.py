@@ -1,0 +1,81 @@
+"""The linear layer of the base kernel family: the product with a packed matrix and with LoRA adapters, forward and backward."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from dcnr.inference.compiler import Backward, Compiler, LoRAFactor
+from dcnr.kernels import adapters, linear_backward
+from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.linear import quantize
+from dcnr.kernels.linear_backward import SPAN
+from dcnr.kernels.matrix import Matrix
+from dcnr.model.network import VNodeInfo
+from dcnr.model.weight_formats import GROUP, PANEL
+
+
+def flat(x: NDArray) -> NDArray:
+    """Views a buffer as rows along its last axis."""
+    return x.reshape(-1, x.shape[-1]) if x.ndim > 1 else x[:, None]
+
+
+def linear(
+    compiler: Compiler, info: VNodeInfo, names: Sequence[str], biases: Sequence[str], x: NDArray, y: NDArray
+) -> Backward:
+    """Appends ``y = x @ W.T + bias``, where the VNode's parameters ``names`` are the rows of W, and adds their adapters' products."""
+    matrix, adapted = compiler.matrix(info, *names), []
+    for pair in compiler.adapters.get(info.node.id, ()):
+        if pair.matrix in names:
+            earlier = names[: names.index(pair.matrix)]
+            first = pair.first + sum(spec.shape[0] for spec in info.parameters if spec.name in earlier)
+            low = compiler.saved("low rank", len(flat(x)), len(pair.a.matrix))
+            compiler.call(adapters.shrink, x=flat(x), matrix=pair.a.scaled, low=low)
+            adapted.append((pair, low, slice(first, first + len(pair.b.scaled))))
+    _matmul(compiler, flat(x), matrix, compiler.weights.read(info, *biases), flat(y))
+    for pair, low, outputs in adapted:
+        compiler.call(adapters.expand, low=low, matrix=pair.b.matrix, y=flat(y)[:, outputs])
+
+    def backward(dy: NDArray) -> Sequence[NDArray]:
+        dx = compiler.gradient(x)
+        _matmul_backward(compiler, flat(dy), matrix, flat(dx))
+        for pair, low, outputs in adapted:
+            given, of_low = flat(dy)[:, outputs], compiler.temporary("low rank gradient", *low.shape)
+            compiler.call(adapters.shrink, x=given, matrix=pair.b.scaled, low=of_low)
+            _accumulate(compiler, pair.b, low, given)
+            _accumulate(compiler, pair.a, of_low, flat(x))
+            compiler.call(adapters.expand, low=of_low, matrix=pair.a.matrix, y=flat(dx))
+        return [dx]
+
+    return backward
+
+
+def _accumulate(compiler: Compiler, factor: LoRAFactor, low: NDArray, x: NDArray) -> None:
+    strips = blocks(x.shape[1], adapters.STRIP)
+    compiler.call(adapters.accumulate, low=low, x=x, strips=strips, gradient=factor.gradient)
+
+
+def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None, y: NDArray) -> None:
+    padded_bias = np.zeros((matrix.panels, PANEL), np.float32)
+    if bias is not None:
+        padded_bias.ravel()[: len(bias)] = bias
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
+
+        compiler.operations.append(torch_layers.matmul(x, matrix, padded_bias, y))
+        return
+    prepared = compiler.temporary("prepared", len(x), matrix.groups, GROUP, dtype=compiler.format.activation_dtype)
+    affine = compiler.temporary("affine", len(x), 2)
+    compiler.call(quantize, x=x, columns=matrix.columns, y=prepared, affine=affine)
+    compiler.call(matrix.MATMUL, x=prepared, affine=affine, **matrix.arrays, bias=padded_bias, y=y)
+
+
+def _matmul_backward(compiler: Compiler, dy: NDArray, matrix: Matrix, dx: NDArray) -> None:
+    shape = blocks(len(dy), PANEL), blocks(matrix.outputs, SPAN)
+    prepared = {
+        "quantized": compiler.temporary("quantized gradient", *shape, SPAN * PANEL, dtype=np.int16),
+        "affine": compiler.temporary("gradient scales", *shape, 2, PANEL),
+    }
+    compiler.call(linear_backward.quantize, dy=dy, **prepared)
+    compiler.call(matrix.MATMUL_BACKWARD, **prepared, **matrix.arrays, columns=matrix.columns, dx=dx)

@@ -1,0 +1,112 @@
+"""The frozen weights of a model as the native kernels read them: packed int8 matrices, and all other parameters in float32."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import numpy as np
+
+from dcnr.compute.philox import uniform
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.inference.compiler import Weights
+from dcnr.inference.stored_weights import StoredWeights, packed_file
+from dcnr.kernels.binding import NDArray
+from dcnr.kernels.matrix import Matrix, Parameter, read_rows
+from dcnr.kernels.packing import load_matrices, pack
+from dcnr.model.int8_base import FUSED_HEAD
+from dcnr.model.kv_cache_support import matrices_of
+from dcnr.model.lora import INT8
+from dcnr.model.network import Network
+from dcnr.model.node_type import ParameterSpec
+from dcnr.model.rewrite import SERVING, TRAINING, as_nodes, rewritten
+
+
+@dataclass(eq=False)
+class FrozenBase:
+    """The weights of some or all frozen VNodes of ``network``. Loading raises :class:`ComputeError` if they are unusable."""
+
+    network: Network
+    matrices: dict[str, Matrix] = field(default_factory=dict)
+    """The packed matrices, keyed as :attr:`dcnr.inference.compiler.Compiler.matrices`."""
+    others: dict[str, NDArray] = field(default_factory=dict)
+    """Gains, biases and learned positions, by ``<node id>.<name>``."""
+
+    @staticmethod
+    def mapped(
+        written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float = math.inf
+    ) -> FrozenBase:
+        """Maps the packed weights of the VNodes that have ``files`` in the weight cache. With all, it is the file that serves the base.
+
+        ``written``: the model as in its file. ``most_bytes``: the largest file that may be written; a larger one stays in memory.
+        """
+        base = FrozenBase(network)
+        if not files:
+            return base
+        served = rewritten(written, [name for name in SERVING if name in network.rewrites])
+        whole, loss = files.keys() == network.frozen, network.definition.costs[0].node_id
+        vnodes = [vnode for vnode in served.order if vnode != loss and (whole or vnode in files)]
+        rewrites = rewritten(written, [name for name in TRAINING if name in network.rewrites]).rewrites
+        cache = packed_file(written, rewrites, files, vnodes, INT8, Path(next(iter(files.values()))).parent, most_bytes)
+        with _refusing():
+            stored = StoredWeights(replace(network, adapters={}), files)
+            sources = Weights(served, stored).matrices(served.vnodes[vnode] for vnode in vnodes)
+            base.matrices.update(load_matrices(sources, INT8, cache))
+            for vnode in files:
+                base._complete(vnode, stored)
+        return base
+
+    @staticmethod
+    def joined(network: Network, bases: Iterable[FrozenBase]) -> FrozenBase:
+        """Returns the weights of several bases, without a copy."""
+        joined = FrozenBase(network)
+        for base in bases:
+            joined.matrices |= base.matrices
+            joined.others |= base.others
+        return joined
+
+    def add(self, vnode: VNodeId, source: bytes | None, seed: int = 0) -> None:
+        """Packs a VNode's state object in this process's memory; ``None`` = weights that follow from ``seed``."""
+        with _refusing(vnode):
+            if source is not None:
+                self._complete(vnode, StoredWeights(replace(self.network, adapters={}), {vnode: source}))
+                return
+            parameters = {}
+            for spec in self.network.vnodes[vnode].parameters:
+                values = _initial(spec, seed, vnode)
+                for node, rows in as_nodes(
+                    self.network, vnode, spec, values, lambda whole, first, end: whole[first:end]
+                ):
+                    parameters[f"{node}.{spec.name}"] = rows
+            self._complete(vnode, parameters)
+
+    def _complete(self, vnode: VNodeId, parameters: Mapping[str, Parameter]) -> None:
+        """Reads all parameters of a VNode that are not packed yet."""
+        info, weights = self.network.vnodes[vnode], Weights(self.network, parameters)
+        matrices = (("weight",),) if info.node.type == FUSED_HEAD else matrices_of(info)
+        own = [spec.name for spec in info.parameters]
+        for names in matrices:
+            keys = weights.keys(info, *(name for name in names if name in own))
+            if keys and (key := " ".join(keys)) not in self.matrices:
+                self.matrices[key] = pack([parameters[part] for part in keys], INT8, key)
+        for key in weights.keys(info, *(name for name in own if all(name not in names for names in matrices))):
+            self.others[key] = read_rows([parameters[key]], key)
+
+
+def _initial(spec: ParameterSpec, seed: int, vnode: VNodeId) -> NDArray:
+    if spec.init != "normal":
+        return np.full(spec.shape, spec.init == "ones", np.float32)
+    return uniform(seed=seed, vnode=vnode, parameter=spec.name, shape=spec.shape, bound=spec.std * math.sqrt(3))
+
+
+@contextmanager
+def _refusing(vnode: VNodeId | None = None) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        whose = "" if vnode is None else f" of VNode {vnode}"
+        raise ComputeError(f"the frozen weights{whose} cannot be read: {error}", vnode or "") from error

@@ -1,0 +1,226 @@
+"""Runs a segment's forward and backward pass with the native kernels: the counterpart of :mod:`dcnr.compute.segment_program`."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.inference.compiler import Backend, Compiler, LoRAPair, Weights
+from dcnr.kernels.binding import NDArray
+from dcnr.model.int8_memory import LOGITS_ROWS
+from dcnr.model.lora import INT8
+from dcnr.model.network import Network, Segment
+from dcnr.model.positions import declared_length
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.qlora.adapters import AdapterBuffers, Adapters
+from dcnr.qlora.backend import Workspace
+from dcnr.qlora.base import FrozenBase
+from dcnr.qlora.compiler import Arenas, TrainingCompiler
+from dcnr.qlora.loss import Loss
+from dcnr.qlora.plan import Microbatch, Plan
+from dcnr.qlora.planner import Planner, Slot
+from dcnr.session.dataset import IGNORED_TARGET
+
+Gradients = tuple[tuple[NDArray, ...], dict[VNodeId, dict[str, NDArray]]]
+"""Result of a backward pass: the gradients per ``segment.grads_out``, and those of the adapters by VNode and parameter."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenMicrobatch:
+    """A microbatch between its forward and its backward pass."""
+
+    planner: Planner
+    slot: Slot
+    plan: Plan
+    present: NDArray
+    """The mask [examples, positions] of the tokens that are computed."""
+    adapters: Adapters
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Forwarded:
+    """Result of a forward pass, with the fields of :class:`dcnr.pnode.tasks.ForwardDone` as arrays."""
+
+    outputs: tuple[NDArray, ...]
+    losses: tuple[float, ...]
+    correct: tuple[tuple[int, ...], ...]
+    squares: tuple[tuple[str, float], ...]
+    saved: OpenMicrobatch | Gradients | None
+    """The argument of the backward pass. A segment that waits for no gradients has run it already, which frees the activations."""
+    waited_s: float
+    """Time during which other microbatches had the workspace."""
+
+
+class KernelProgram:
+    """A segment of a model with an int8 base. Any thread may call it; one pass runs at a time. Methods raise :class:`ComputeError`."""
+
+    def __init__(self, network: Network, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
+        self._network, self._segment, self._workspace = network, segment, workspace
+        self._adapters = AdapterBuffers(network, segment)
+        self._common = _compiler_fields(network, base, workspace.backend, self._adapters.pairs)
+        self._planners: dict[tuple[int, bool], Planner] = {}
+        """The planner for each number of examples, with and without training."""
+        self._loss: Loss | None = None
+
+    def forward(
+        self,
+        *,
+        adapters: Adapters,
+        inputs: Sequence[NDArray],
+        valid_targets: Sequence[int],
+        seed: int,
+        step: int,
+        first_row: int,
+        training: bool,
+        top_k: int = 0,
+        spare_bytes: int = 0,
+        check: Callable[[], None] = lambda: None,
+    ) -> Forwarded:
+        """Runs the forward pass of a microbatch, with the arguments of :meth:`dcnr.compute.segment_program.SegmentProgram.forward`.
+
+        A mapping in ``adapters`` must not change: new weights come in a new one. ``spare_bytes``: the memory in which activations may be
+        kept instead of being recomputed. ``check`` is called between kernel groups, and may raise to abort the pass.
+        """
+        segment, asked = self._segment, time.perf_counter()
+        entering, columns = inputs[: len(segment.in_edges)], inputs[len(segment.in_edges) :]
+        tokens, targets = columns[0] if segment.inputs else None, columns[-1] if segment.costs else None
+        with self._computing():
+            waited_s, present = time.perf_counter() - asked, self._present(entering, tokens, targets)
+            microbatch = Microbatch(lengths=present.sum(axis=1).tolist(), seed=seed, step=step, first_row=first_row)
+            count, backward = sum(microbatch.lengths), training and segment.backward
+            planner = self._planner(len(present), training)
+            slot, plan = planner.take(count, spare_bytes if backward else 0)
+            self._adapters.load(adapters)
+            for edge, values in zip(segment.in_edges, entering, strict=True):
+                _gather(values, present, plan.values[edge])
+            if tokens is not None:
+                _gather(np.where(self._is_padding(tokens), 0, tokens)[:, : present.shape[1]], present, plan.tokens)
+            plan.forward(microbatch, check)
+            outputs = tuple(_scattered(plan.values[edge], present) for edge in segment.out_edges)
+            scores = []
+            if targets is not None and plan.loss_edge is not None:
+                x = plan.values[plan.loss_edge][:count]
+                dx = plan.gradients[plan.loss_edge][:count] if backward else None
+                own = targets[:, : present.shape[1]][present]
+                scores.append(self._compiled_loss()(x, own, valid_targets[0], top_k, dx, check))
+            opened = OpenMicrobatch(planner=planner, slot=slot, plan=plan, present=present, adapters=adapters)
+            saved: OpenMicrobatch | Gradients | None = None
+            if not backward:
+                planner.give_back(slot)
+            else:
+                saved = opened if segment.grads_in else self._backward(opened, (), check)
+        return Forwarded(
+            outputs=outputs,
+            losses=tuple(loss for loss, _ in scores),
+            correct=tuple(correct for _, correct in scores),
+            squares=tuple(microbatch.squares.items()),
+            saved=saved,
+            waited_s=waited_s,
+        )
+
+    def backward(
+        self, saved: OpenMicrobatch | Gradients, grads: Sequence[NDArray], check: Callable[[], None] = lambda: None
+    ) -> Gradients:
+        """Runs the backward pass of a microbatch, once. ``grads`` follow ``segment.grads_in``."""
+        if not isinstance(saved, OpenMicrobatch):
+            return saved
+        with self._computing():
+            return self._backward(saved, grads, check)
+
+    def _backward(self, opened: OpenMicrobatch, grads: Sequence[NDArray], check: Callable[[], None]) -> Gradients:
+        plan, segment = opened.plan, self._segment
+        self._adapters.load(opened.adapters)
+        self._adapters.zero_gradients()
+        for edge, values in zip(segment.grads_in, grads, strict=True):
+            _gather(values, opened.present, plan.gradients[edge])
+        plan.backward(check)
+        sent = tuple(_scattered(plan.gradients[edge], opened.present) for edge in segment.grads_out)
+        opened.planner.give_back(opened.slot)
+        return sent, self._adapters.gradients()
+
+    @contextmanager
+    def _computing(self) -> Iterator[None]:
+        """Context that holds the workspace, and reports arguments that the kernels refuse, and a lack of memory."""
+        with self._workspace.lock, np.errstate(all="ignore"):
+            try:
+                yield
+            except (ValueError, OSError) as error:
+                first, last = self._segment.vnodes[0], self._segment.vnodes[-1]
+                raise ComputeError(f"VNodes {first} to {last}: {error}", first) from error
+
+    def _planner(self, examples: int, training: bool) -> Planner:
+        if (examples, training) not in self._planners:
+            compile_plan = partial(_compile_plan, self._common, self._segment, training)
+            most_tokens = examples * declared_length(self._network.definition)
+            self._planners[examples, training] = Planner(compile_plan, most_tokens, self._workspace)
+        return self._planners[examples, training]
+
+    def _compiled_loss(self) -> Loss:
+        self._loss = self._loss or Loss(Compiler(**self._common, locations=np.zeros((LOGITS_ROWS, 2), np.int64)))
+        return self._loss
+
+    def _is_padding(self, tokens: NDArray) -> NDArray:
+        padding: NDArray = (tokens == IGNORED_TARGET) & self._network.trims_padding
+        return padding
+
+    def _present(self, entering: Sequence[NDArray], tokens: NDArray | None, targets: NDArray | None) -> NDArray:
+        """Returns the mask [examples, positions] of the tokens to compute. It ends with the longest example.
+
+        Only a whole model leaves out the padding of the shorter ones, whose gradients are zero, unless a metric counts its activations.
+        """
+        if tokens is None:
+            return np.ones(
+                (len(entering[-1]), min(entering[-1].shape[1], declared_length(self._network.definition))), bool
+            )
+        used = ~self._is_padding(tokens)
+        used[:, 0] = True
+        used = used[:, : np.flatnonzero(used.any(axis=0))[-1] + 1]
+        if targets is None or entering or self._segment.out_edges or self._network.metrics:
+            return np.ones_like(used)
+        used |= targets[:, : used.shape[1]] != self._compiled_loss().ignored
+        present: NDArray = np.logical_or.accumulate(used[:, ::-1], axis=1)[:, ::-1]
+        return present
+
+
+def _compiler_fields(
+    network: Network, base: FrozenBase, backend: Backend, adapters: Mapping[VNodeId, Sequence[LoRAPair]]
+) -> dict[str, Any]:
+    """The arguments that all compilers of a segment share."""
+    return {
+        "backend": backend,
+        "format": WEIGHT_FORMATS[INT8],
+        "weights": Weights(network, base.others),
+        "matrices": base.matrices,
+        "kv_cache": None,
+        "context": declared_length(network.definition),
+        "adapters": adapters,
+    }
+
+
+def _compile_plan(
+    common: Mapping[str, Any], segment: Segment, training: bool, capacity: int, arenas: Arenas, kept: Collection[int]
+) -> Plan:
+    compiler = TrainingCompiler(**common, locations=np.zeros((capacity, 2), np.int64), arenas=arenas)
+    return Plan(compiler, segment, kept, training=training)
+
+
+def _gather(values: NDArray, present: NDArray, buffer: NDArray) -> None:
+    """Copies the present tokens of ``values`` [examples, positions, ..] into a buffer's first rows. A sequence of another length gives
+    NaN: it is then a wrong result of the sender, which audits find, instead of an error of the PNode that has received it."""
+    if values.dtype != buffer.dtype:
+        raise ValueError(f"found a tensor of {values.dtype}, expected {buffer.dtype}")
+    buffer[: present.sum()] = values[present] if values.shape[:2] == present.shape else math.nan
+
+
+def _scattered(buffer: NDArray, present: NDArray) -> NDArray:
+    """Copies a buffer's first rows into an array [examples, positions, ..]. All tokens must be present."""
+    return buffer[: present.size].reshape(*present.shape, *buffer.shape[1:]).copy()

@@ -1,0 +1,129 @@
+"""The native forward and backward pass against the torch path on the dequantized weights, and what must not influence its bits."""
+
+import numpy as np
+import pytest
+import torch
+
+from dcnr.compute.gradients import Gradients
+from dcnr.compute.segment_program import SegmentProgram
+from dcnr.compute.state import VNodeState
+from dcnr.errors import ComputeError
+from dcnr.inference.layers.base import FAMILY
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.session.recipe import Recipe
+from tests.qlora.microbatches import ALL, Pipeline, dequantized, examples, network_of, random_weights, state_object
+
+CONTEXT, VOCABULARY = 140, 300
+LENGTHS = 37, CONTEXT, 1
+
+
+def with_layers(layers, **loss):
+    graph = Graph("layers")
+    tokens = graph.input("tokens", [CONTEXT], "int64")
+    x = graph.embedder(tokens, vocab_size=VOCABULARY, dim=70, position_encoding="learned")
+    graph.cost("ce_logits", layers(graph, x), target="targets", **loss)
+    return graph
+
+
+def every_kernel(graph, x):
+    return graph.linear(FAMILY.test_layers(graph, x), out_dim=VOCABULARY)
+
+
+def copies(graph, x):
+    cube = graph.reshape(graph.linear(x, out_dim=60), target_shape=[CONTEXT, 3, 4, 5])
+    mixed = graph.linear(graph.transpose(cube, axes=[0, 2, 3, 1]), out_dim=2)
+    flat = graph.reshape(graph.rmsnorm(mixed), target_shape=[CONTEXT, 40])
+    joined = graph.stack(graph.slice(flat, axis=-1, start=3, stop=30), graph.multiply(flat, flat, flat), x)
+    return graph.scale(graph.linear(joined, out_dim=VOCABULARY), factor=0.5)
+
+
+SIZES = {"layers": 2, "dim": 48, "heads": 4, "vocab": VOCABULARY, "context": CONTEXT}
+MODELS = {
+    "every kernel": lambda: with_layers(every_kernel, label_smoothing=0.1, z_loss=0.01),
+    "copies, and no head": lambda: with_layers(copies),
+    "llama": lambda: templates.llama(**SIZES),
+    "published, with dropout": lambda: templates.published(**SIZES),
+}
+
+
+def in_torch(graph, weights, tokens, targets):
+    """Returns the loss and the gradients of the float32 path."""
+
+    network = rewritten(analyse(graph.definition()), (*TRAINING, LoRA(rank=3), "trim_padding"))
+    states = {
+        vnode: VNodeState.begin(network, Recipe(steps=1), vnode, state_object(own), training=True)
+        for vnode, own in weights.items()
+    }
+    program = SegmentProgram(network, network.segments(dict.fromkeys(network.order, ""))[0])
+    done = program.forward(
+        parameters={vnode: state.reader(training=True) for vnode, state in states.items()},
+        inputs=[torch.tensor(tokens), torch.tensor(targets)],
+        valid_targets=[int((targets != -100).sum())],
+        seed=1, step=2, first_row=3, training=True, top_k=20,
+    )  # fmt: skip
+    sums = {vnode: Gradients() for vnode in network.adapter_vnodes}
+    program.backward(done.saved, [], weights=sums, microbatch=0)
+    return done, {(v, name): values.numpy() for v in sums for name, values in sums[v].total([v]).items()}
+
+
+def same(ours, theirs):
+    return ours[0] == theirs[0] and all(np.array_equal(ours[1][key], values) for key, values in theirs[1].items())
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
+    network, batch = network_of(graph := MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
+    weights = random_weights(network)
+    pipeline = Pipeline(network, weights)
+    loss, gradients = pipeline.backward(passes := pipeline.forward(*batch, top_k=20))
+    done, expected = in_torch(graph, dequantized(network, weights), *batch)
+    assert loss == pytest.approx(done.losses[0], rel=1e-4)
+    assert passes[0].correct == done.correct
+    assert gradients.keys() == expected.keys()
+    for key, values in expected.items():
+        assert np.linalg.norm(gradients[key] - values) < 0.005 * np.linalg.norm(values), key
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_checkpointing_threads_and_placement_change_no_bit(name):
+    network, batch = network_of(MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
+    weights = random_weights(network)
+    expected = Pipeline(network, weights).run(*batch, spare_bytes=ALL)
+    for host_of in (lambda group: "", str, lambda group: str(group // 2 % 2)):
+        pipeline = Pipeline(network, weights, host_of=host_of, threads=3)
+        for spare_bytes in (0, 400_000, ALL, 0):
+            assert same(pipeline.run(*batch, spare_bytes=spare_bytes), expected)
+        if "dropout" not in name:
+            assert pipeline.forward(*batch, training=False)[-1].losses == (expected[0],)
+
+
+def test_open_microbatches_of_any_length_do_not_disturb_each_other():
+    network = network_of(MODELS["llama"]())
+    pipeline = Pipeline(network, weights := random_weights(network), host_of=lambda group: str(group // 3))
+    batches = [examples([length], CONTEXT, VOCABULARY, length) for length in (5, 140, 64, 33)]
+    expected = [Pipeline(network, weights).run(*batch) for batch in batches]
+    for spare_bytes in (0, ALL, 0):
+        opened = [pipeline.forward(*batch, spare_bytes=spare_bytes) for batch in batches]
+        assert all(map(same, map(pipeline.backward, opened), expected))
+
+
+def test_a_tensor_of_another_length_gives_nan_instead_of_an_error():
+    network = network_of(templates.gpt(**SIZES))
+    pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 3))
+    first = pipeline.forward(*examples([20], CONTEXT, VOCABULARY))[0]
+    _, gradients = pipeline.programs[0].backward(first.saved, [first.outputs[0][:, :9]])
+    assert all(np.isnan(values).all() for own in gradients.values() for values in own.values())
+
+
+@pytest.mark.parametrize(
+    ("column", "message"), [(0, "expected token ids from 0 to 299"), (1, "expected a class from 0 to 299")]
+)
+def test_tokens_and_targets_beyond_the_vocabulary_are_refused(column, message):
+    network, batch = network_of(MODELS["llama"]()), examples([20], CONTEXT, VOCABULARY)
+    batch[column][0, 15] = VOCABULARY
+    with pytest.raises(ComputeError, match=message):
+        Pipeline(network, random_weights(network)).run(*batch)
