@@ -16,8 +16,9 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend
 from dcnr.model.network import Network, Segment
+from dcnr.qlora.backend import Workspace
 from dcnr.qlora.base import FrozenBase
-from dcnr.qlora.program import KernelProgram, Workspace
+from dcnr.qlora.program import KernelProgram
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache, partial
 
 from dcnr.compute.engine import Engine, Engines
-from dcnr.errors import ComputeError
+from dcnr.errors import ComputeError, DCNRError
 from dcnr.kernels.target import NATIVE
 from dcnr.model.int8_base import INT8_CLASS
 
@@ -22,8 +22,13 @@ def _tested_engine(threads: int, target_name: str) -> Engine:
     from dcnr.qlora.engine import KernelEngine
     from dcnr.qlora.known_answer import known_answer
 
-    engine = KernelEngine(training_backend(threads, target_name))
-    if (digest := known_answer(engine)) != INT8_CLASS:
+    try:
+        engine = KernelEngine(training_backend(threads, target_name))
+        digest = known_answer(engine)
+    # A version of llvmlite that does not fit raises the last three.
+    except (DCNRError, RuntimeError, AttributeError, TypeError) as error:
+        raise ComputeError(f"the kernels for LoRA on an int8 base do not run here: {error}") from error
+    if digest != INT8_CLASS:
         raise ComputeError(
             f"the known-answer test of LoRA on an int8 base gave {digest[:12]} with {target_name} kernels on this machine, "
             f"expected {INT8_CLASS[:12]}"

@@ -1,0 +1,109 @@
+"""Adapters that are trained on an int8 base have the same bits on every CPU, with any threads, checkpointing and parallelism.
+
+The digests are stored. ``python -m tests.qlora.test_equal_bits`` adds the missing ones. A stored one never changes: audits and
+``session verify`` depend on these bits.
+"""
+
+import json
+import os
+import platform
+import shutil
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from dcnr.huggingface.decoder import build
+from dcnr.huggingface.families import FAMILIES
+from dcnr.model import templates
+from dcnr.model.graph import canonical_json
+from dcnr.qlora.engines import int8_engines
+from tests.inference.test_equal_bits import CONFIGS, TEMPLATES
+from tests.kernels.running import RUNNABLE
+from tests.qlora.sessions import ALL, Session, digest
+from tests.qlora.stages import Stages
+
+NAMES = [*FAMILIES, *(f"template {name}" for name in TEMPLATES)]
+FILE = Path(__file__).with_name("digests.json")
+DIGESTS = json.loads(FILE.read_text())
+LENGTH = 75
+ROOT = Path(__file__).parents[2]
+AARCH64 = Path(os.environ.get("AARCH64_PREFIX", ROOT / "build/programs/aarch64"))
+"""A conda environment for linux-aarch64, as ``.ci/run`` creates it."""
+SOME = 600_000
+"""Spare bytes with which some kernel groups keep their activations, and others do not."""
+
+
+@cache
+def session_of(name):
+    if name in CONFIGS:
+        family = FAMILIES[name]
+        graph = build(family.read(family.fields(CONFIGS[name] | {"model_type": name})).within(LENGTH), name, LENGTH)
+    else:
+        options = {"dropout": 0.1} if name == "template gpt" else {}
+        make = getattr(templates, name.removeprefix("template "))
+        graph = make(layers=2, dim=96, heads=4, vocab=333, context=LENGTH, **options)
+    return Session(graph.definition())
+
+
+def in_another_process(python, names):
+    """Returns the architecture and the digests of a process that must not import torch."""
+    done = subprocess.run(
+        [*python, "-m", "tests.qlora.sessions"],
+        input=b"\n".join(canonical_json(session_of(name).definition) for name in names),
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": str(ROOT / "src")},
+        capture_output=True,
+        timeout=1500,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout.decode().split()
+
+
+def test_every_family_and_template_has_a_digest():
+    assert sorted(DIGESTS) == sorted(NAMES)
+    assert len(set(DIGESTS.values())) == len(DIGESTS)
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(n, marks=() if n == "template gpt" else pytest.mark.trial) for n in NAMES]
+)
+def test_threads_checkpointing_and_parallelism_change_no_bit(name):
+    session = session_of(name)
+    found = {
+        "one machine": session.data_parallel(int8_engines(1)),
+        "some activations kept": session.data_parallel(int8_engines(2), spare_bytes=SOME),
+        "group": session.data_parallel(int8_engines(3), hosts=("a", "", "b"), spare_bytes=ALL),
+        "one stage": Stages(session, int8_engines(4), "a", ALL).trained(),
+        "two stages": Stages(session, int8_engines(1), "ab", SOME).trained(),
+        "many segments": Stages(session, int8_engines(1), "abcabcabc").trained(),
+    }
+    assert {how: digest(objects) for how, objects in found.items()} == dict.fromkeys(found, DIGESTS[name])
+
+
+@pytest.mark.parametrize("target", [name for name in RUNNABLE if name != "native"])
+@pytest.mark.parametrize("name", [pytest.param(n, marks=pytest.mark.trial(long=n != "template gpt")) for n in NAMES])
+def test_the_instruction_set_changes_no_bit(name, target):
+    assert digest(session_of(name).data_parallel(int8_engines(2, target))) == DIGESTS[name]
+
+
+@pytest.mark.trial
+def test_contributors_and_updaters_import_no_torch():
+    assert in_another_process([sys.executable], ["qwen3"]) == [platform.machine(), DIGESTS["qwen3"]]
+
+
+@pytest.mark.trial(long=True)
+def test_aarch64_has_the_same_bits():
+    if not (shutil.which("qemu-aarch64") and AARCH64.is_dir()):
+        pytest.skip("needs Debian's qemu-user, and Python for aarch64 in AARCH64_PREFIX")
+    libraries = AARCH64 / "aarch64-conda-linux-gnu/sysroot"
+    python = ["qemu-aarch64", "-cpu", "cortex-a72", "-L", libraries, AARCH64 / "bin/python"]
+    assert in_another_process(python, NAMES) == ["aarch64", *(DIGESTS[name] for name in NAMES)]
+
+
+if __name__ == "__main__":
+    found = {name: DIGESTS.get(name) or digest(session_of(name).data_parallel(int8_engines(1))) for name in NAMES}
+    FILE.write_text(json.dumps(found, indent=2) + "\n")
