@@ -265,7 +265,9 @@ def check(
         if save is not None:
             save.write_bytes(content)
             warn(f"wrote {save}")
-        result = judge(opened.evidence, complete=bool(objects), path=path)
+        complete = bool(objects)
+        del content, objects  # The recomputing process needs the memory.
+        result = judge(opened.evidence, complete=complete, path=path)
     if json:
         print_json(_facts(opened) | result)
     else:

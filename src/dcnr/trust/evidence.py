@@ -10,8 +10,8 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import pairwise
-from typing import Any
+from itertools import accumulate, pairwise
+from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import NetworkId, PeerId, Sha256, VNodeId, sha256_of
@@ -20,10 +20,14 @@ from dcnr.protocol.base import Signed
 from dcnr.session.documents import field_values, parsing
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
+from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
 from dcnr.trust.sums import WrongSum
+
+if TYPE_CHECKING:
+    from mmap import mmap
 
 EVIDENCE = "evidence"
 """Signature purpose (domain separator) of the description of evidence."""
@@ -238,24 +242,31 @@ def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
     return b"".join((sealed, b"\n", json_bytes(list(map(len, contents))), b"\n", *contents))
 
 
-def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha256, bytes]]:
-    """Reads an evidence file, which has either all objects that the description names or none. Raises :class:`ProtocolError` like
-    :func:`open_sealed`, and :class:`CorruptObject` for a damaged object."""
-    sealed, _, rest = data.partition(b"\n")
+def from_file(data: bytes | mmap, verify: Verify) -> tuple[VerifiedEvidence, Mapping[Sha256, bytes]]:
+    """Reads an evidence file, which has either all objects that the description names or none. They stay in ``data`` until they are used.
+    Raises :class:`ProtocolError` like :func:`open_sealed`, and :class:`CorruptObject` for a damaged object."""
+    sealed, start = _line(data, 0)
     opened = open_sealed(sealed, verify)
-    listed, _, content = rest.partition(b"\n")
+    listed, start = _line(data, start)
     try:
         sizes = [int(size) for size in json.loads(listed)]
     except (ValueError, TypeError, RecursionError) as error:
         raise ProtocolError(f"the sizes of its objects cannot be read: {error}") from error
     names = opened.evidence.objects if sizes else ()
     well_formed = json_bytes(sizes) == listed and len(sizes) == len(names) and min(sizes, default=0) >= 0
-    if not well_formed or sum(sizes) != len(content):
-        raise ProtocolError(f"its objects have {len(content)} bytes, expected {sum(sizes)}: the file is not complete")
-    objects, start = {}, 0
-    for sha256, size in zip(names, sizes, strict=True):
-        objects[sha256] = content[start : start + size]
-        start += size
-        if sha256_of(objects[sha256]) != sha256:
+    if not well_formed or sum(sizes) != len(data) - start:
+        raise ProtocolError(
+            f"its objects have {len(data) - start} bytes, expected {sum(sizes)}: the file is not complete"
+        )
+    spans = dict(zip(names, pairwise(accumulate(sizes, initial=start)), strict=True))
+    objects = OnDemand(spans, lambda sha256: data[slice(*spans[sha256])])
+    for sha256, content in objects.items():
+        if sha256_of(content) != sha256:
             raise CorruptObject(f"its object {sha256[:12]} was changed: the hash of the bytes is wrong")
     return opened, objects
+
+
+def _line(data: bytes | mmap, start: int) -> tuple[bytes, int]:
+    """Returns the line that begins at ``start``, and the start of the next one."""
+    end = data.find(b"\n", start)
+    return (data[start:], len(data)) if end < 0 else (data[start:end], end + 1)

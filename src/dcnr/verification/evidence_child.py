@@ -7,6 +7,7 @@ process, because the number of threads (for an inference response, its second ar
 from __future__ import annotations
 
 import math
+import mmap
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -254,7 +255,8 @@ def main() -> Iterator[dict[str, object]]:
     """Verifies the evidence file, and recomputes its response, sum or step."""
     path, threads, portable = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"]
     node_packages.install()
-    opened, objects = from_file(path.read_bytes(), verify)
+    with path.open("rb") as file:
+        opened, objects = from_file(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), verify)
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):
         yield regenerate_response(evidence, objects, threads)

@@ -26,10 +26,10 @@ class _Objects:
     """The objects of the evidence, and those that are written, in memory (:class:`dcnr.runtime.ports.Objects`)."""
 
     def __init__(self, objects: Mapping[Sha256, bytes]) -> None:
-        self._objects = dict(objects)
+        self._given, self._written = objects, dict[Sha256, bytes]()
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
-        return self._objects[sha256]
+        return (self._written if sha256 in self._written else self._given)[sha256]
 
     def cached(self, sha256: Sha256) -> str:
         return ""
@@ -37,7 +37,7 @@ class _Objects:
     def write(self, session: SessionId, data: Content) -> Sha256:
         content = b"".join(pieces(data))
         sha256 = Sha256(hashlib.sha256(content).hexdigest())
-        self._objects[sha256] = content
+        self._written[sha256] = content
         return sha256
 
 

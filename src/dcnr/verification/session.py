@@ -20,6 +20,7 @@ from dcnr.orchestrator.placement.numeric_classes import is_portable, offered_cla
 from dcnr.roles.compute_child import run_child
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
+from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan, state_file
 
 if TYPE_CHECKING:
@@ -29,7 +30,8 @@ if TYPE_CHECKING:
 
 
 def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> RecordedSteps:
-    """Fetches a session's record, log, checkpoint hashes and starting states from the network. Raises the errors of :func:`plan`."""
+    """Fetches a session's record, log, checkpoint hashes and starting states from the network. Frozen weights are fetched when they are
+    used, so ``net`` must stay open. Raises the errors of :func:`plan`."""
     files = run.files()
     entries = [Entry.from_bytes(entry) for entry in files.entries]
     record = Record.from_bytes(files.record)
@@ -57,6 +59,8 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
         for step, loss in manifest.losses
         if planned.base_step < step <= planned.commits[-1]
     }
+    # A checkpoint may soon be deleted, but the release stays.
+    early = {vnode: download(manifest, vnode) for vnode, manifest in sources.items() if vnode not in frozen}
     threads, portable = _settings_of(net, planned.numeric_class, record)
     return RecordedSteps(
         session=files.session,
@@ -66,7 +70,9 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
         threads=threads,
         portable=portable,
         base_step=planned.base_step,
-        base_objects={vnode: download(manifest, vnode) for vnode, manifest in sources.items()},
+        base_objects=OnDemand(
+            sources, lambda vnode: early[vnode] if vnode in early else download(sources[vnode], vnode)
+        ),
         states={
             step: {vnode: stored.sha256 for vnode, stored in manifest.states.items()}
             for step, manifest in manifests.items()

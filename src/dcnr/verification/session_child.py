@@ -26,6 +26,7 @@ from dcnr.model.network import Network
 from dcnr.roles.child import json_lines
 from dcnr.roles.client import connect
 from dcnr.session.record import Record
+from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.recomputation import state_file
 
 
@@ -94,16 +95,13 @@ def main() -> Iterator[dict[str, Any]]:
         trainer = Trainer(definition, record.recipe, rows, rewrites=record.rewrites)
         frozen = {}
         if request["base_vnodes"]:
-            objects = {
-                VNodeId(vnode): (folder / state_file(request["base_step"], vnode)).read_bytes()
-                for vnode in request["base_vnodes"]
-            }
+            vnodes = map(VNodeId, request["base_vnodes"])
+            objects = OnDemand(vnodes, lambda vnode: (folder / state_file(request["base_step"], vnode)).read_bytes())
             if request["base_step"]:
                 trainer.load_states(request["base_step"], objects)
             else:
                 trainer.load_weights(objects)
-            frozen = _hashes({vnode: data for vnode, data in objects.items() if vnode in trainer.network.frozen})
-            del objects
+            frozen = {vnode: sha256 for vnode, sha256 in _hashes(objects).items() if vnode in trainer.network.frozen}
         while trainer.steps_done < max(commits):
             done = trainer.step()
             yield {"step": done.step, "loss": done.loss}
