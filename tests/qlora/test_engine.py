@@ -128,6 +128,16 @@ def test_a_stage_can_lie(task, change):
     assert lying.trained() != Stages(session, ENGINES).trained()
 
 
+def test_an_evaluation_has_the_loss_of_the_oracle_and_counts_hits():
+    stages = Stages(session := Session(MODEL), ENGINES)
+    (segment,), columns = stages.segments, tuple(stages.rows_of(name, (0, 1, 2, 3)) for name in session.rows)
+    given = {"network": session.network, "recipe": RECIPE, "segment": segment, "states": stages.of(segment.states)}
+    given |= {"inputs": columns, "valid_targets": (session.valid,), "step": 0, "microbatch": 0, "first_row": 0}
+    done = stages.execute(tasks.Forward(training=False, top_k=32, **given))
+    assert (done.saved, done.losses) == (None, (oracle(session).loss(session.rows),))
+    assert done.correct[0][0] < done.correct[0][1] == session.valid
+
+
 def test_an_update_names_the_hashes_of_the_snapshots():
     stages = Stages(session := Session(MODEL), ENGINES)
     given = {"network": session.network, "recipe": RECIPE, "states": stages.of(session.adapters)}
@@ -143,6 +153,18 @@ def test_gradients_that_are_not_finite_are_reported():
     huge = safetensors.numpy.save({key: np.full_like(each, 1e30) for key, each in safetensors.numpy.load(data).items()})
     worker = Worker(session, ENGINES, states=(*session.named, (vnode, session.objects.write(SESSION, huge))))
     assert not worker.compute(1, 0).finite
+
+
+def test_the_time_of_a_microbatch_leaves_out_its_wait_for_the_threads(monkeypatch):
+    worker, forward, clock = Worker(Session(MODEL), ENGINES), engine.KernelProgram.forward, [0.0]
+
+    def slow(*given, **named):
+        clock[0] += 7.0
+        return replace(forward(*given, **named), waited_s=4.0)
+
+    monkeypatch.setattr(engine.KernelProgram, "forward", slow)
+    monkeypatch.setattr("time.perf_counter", lambda: clock[0])
+    assert worker.compute(1, 0).seconds == 3.0
 
 
 def test_without_an_engine_nothing_is_computed():

@@ -69,7 +69,11 @@ def test_every_family_and_template_has_a_digest():
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(n, marks=() if n == "template gpt" else pytest.mark.trial) for n in NAMES]
+    "name",
+    [
+        pytest.param(n, marks=() if n == "template gpt" else pytest.mark.trial(long=n not in ("gpt2", "gemma3_text")))
+        for n in NAMES
+    ],
 )
 def test_threads_checkpointing_and_parallelism_change_no_bit(name):
     session = session_of(name)
@@ -95,13 +99,19 @@ def test_contributors_and_updaters_import_no_torch():
     assert in_another_process([sys.executable], ["qwen3"]) == [platform.machine(), DIGESTS["qwen3"]]
 
 
-@pytest.mark.trial(long=True)
-def test_aarch64_has_the_same_bits():
+@pytest.mark.parametrize(
+    "names",
+    [pytest.param(["template gpt"], marks=pytest.mark.trial), pytest.param(NAMES, marks=pytest.mark.trial(long=True))],
+    ids=["one", "all"],
+)
+def test_aarch64_has_the_same_bits(names):
+    """One model is enough to run every kernel, because the process begins with the known-answer test."""
     if not (shutil.which("qemu-aarch64") and AARCH64.is_dir()):
-        pytest.skip("needs Debian's qemu-user, and Python for aarch64 in AARCH64_PREFIX")
+        missing = pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip
+        missing("needs Debian's qemu-user, and Python for aarch64 in AARCH64_PREFIX")
     libraries = AARCH64 / "aarch64-conda-linux-gnu/sysroot"
     python = ["qemu-aarch64", "-cpu", "cortex-a72", "-L", libraries, AARCH64 / "bin/python"]
-    assert in_another_process(python, NAMES) == ["aarch64", *(DIGESTS[name] for name in NAMES)]
+    assert in_another_process(python, names) == ["aarch64", *(DIGESTS[name] for name in names)]
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from dcnr.model.kv_cache_support import kernel_families, why_mixes_positions
 from dcnr.model.lora import INT8_BASE
 from dcnr.model.network import Network, VNodeInfo, required_group
 
-INT8_CLASS: Final = "4dac315df02b3fd92f488530eebea5006bf6ff2d8b1a55eb81899d487079644f"
+INT8_CLASS: Final = "431a193dd88c6a53a8239d2344d8c9a717214946327fb458f698474292302d19"
 """The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
 FUSED_HEAD: Final = "tied_lm_head_ce"
 

@@ -40,7 +40,9 @@ def known_answer(engine: Engine) -> str:
     """Trains a small fixed model for two steps with each optimizer, and returns the sha256 of the losses and the adapters' states."""
     graph = Graph("known answer")
     x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
-    logits = graph.linear(kernel_family(BASE_KERNELS).test_layers(graph, x), out_dim=_VOCABULARY)
+    logits = graph.linear(
+        graph.dropout(kernel_family(BASE_KERNELS).test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY
+    )
     graph.cost("ce_logits", logits, target="targets")
     network = rewritten(analyse(graph.definition()), _FIRST.rewrites)
     base = {

@@ -41,6 +41,8 @@ class StepTensors:
     runs: dict[int, _Sums] = field(default_factory=dict)
     """Quantized gradients not yet added to the step's sum, by id of the attempt at a microbatch. Complete ones use the smallest dtype."""
     sum: _Sums = field(default_factory=dict)
+    waited_s: dict[int, float] = field(default_factory=dict)
+    """Time for which the newest forward pass of each attempt waited for the threads."""
 
     def expect_needed(self) -> None:
         """Raises ``ComputeError`` to abort a microbatch that nobody needs, because others have completed the step."""
@@ -136,7 +138,7 @@ class ModelPartition:
     ) -> Outputs:
         open_step = self.steps[step]
         with self._threads:
-            outputs, graph = self._whole.forward_of(
+            done = self._whole.forward_of(
                 segment,
                 open_step.weights,
                 inputs,
@@ -147,9 +149,10 @@ class ModelPartition:
                 spare_bytes=self.spare_bytes,
                 check=open_step.expect_needed,
             )
-        if graph is not None:
-            open_step.graphs[run, segment] = graph
-        return outputs
+        if done.saved is not None:
+            open_step.graphs[run, segment] = done.saved
+        open_step.waited_s[run] = done.waited_s
+        return done.outputs, done.losses, done.squares
 
     def backward(
         self, step: int, run: int, microbatch: int, segment: int, grads: Sequence[Tensor]

@@ -8,7 +8,7 @@ from typing import Any
 
 from dcnr.compute.engine import Engines, no_engines, program_of
 from dcnr.compute.gradients import Gradients
-from dcnr.compute.program import Parameters
+from dcnr.compute.program import Parameters, SegmentOutputs
 from dcnr.compute.quantization import QuantizedDelta
 from dcnr.compute.state import VNodeState
 from dcnr.compute.tensors import Tensor
@@ -89,12 +89,12 @@ class WholeModel:
         saved: dict[int, Any] = {}
 
         def run(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
-            outputs, graph = self.forward_of(
+            done = self.forward_of(
                 segment.index, parameters, inputs, valid, step=step, first_row=first_row, training=training
             )
-            if graph is not None:
-                saved[segment.index] = graph
-            return outputs
+            if done.saved is not None:
+                saved[segment.index] = done.saved
+            return done.outputs, done.losses, done.squares
 
         return replace(self.forward_by(run, columns, valid_targets), saved=saved)
 
@@ -134,9 +134,9 @@ class WholeModel:
         training: bool,
         spare_bytes: int = 0,
         check: Callable[[], None] = lambda: None,
-    ) -> tuple[Outputs, Any]:
-        """Runs the forward pass of one segment. Returns its outputs, and what it has saved for the backward pass."""
-        done = self.programs[segment].forward(
+    ) -> SegmentOutputs:
+        """Runs the forward pass of one segment."""
+        return self.programs[segment].forward(
             parameters=parameters,
             inputs=inputs,
             valid_targets=valid_targets,
@@ -148,7 +148,6 @@ class WholeModel:
             spare_bytes=spare_bytes,
             check=check,
         )
-        return (done.outputs, done.losses, done.squares), done.saved
 
     def backward(self, passed: ForwardPass, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
         """Runs a microbatch's backward pass locally, and accumulates the weight gradients, some of them deferred, in ``weights``."""
