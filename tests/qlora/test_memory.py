@@ -1,7 +1,9 @@
 """Training maps the packed file that serves its base, and keeps activations only within its spare memory."""
 
+import gc
 import hashlib
 import math
+import weakref
 
 import numpy as np
 import pytest
@@ -77,3 +79,14 @@ def test_activations_are_kept_as_far_as_the_spare_memory_goes_and_freed_when_it_
     assert used(256, half) == (4, least + half)
     assert used(128, half)[0] == 0, "a shorter example needs less"
     assert used(256, 0) == (8, least)
+
+
+def test_an_abandoned_microbatch_frees_its_memory_without_the_garbage_collector():
+    network = network_of(templates.published(**SIZES))
+    pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 9))
+    gc.disable()
+    try:
+        memory = weakref.ref(pipeline.forward(*examples([9], 256, 100))[0].saved.slot.memory)
+        assert memory() is None
+    finally:
+        gc.enable()

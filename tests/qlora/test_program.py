@@ -1,5 +1,7 @@
 """The native forward and backward pass against the torch path on the dequantized weights, and what must not influence its bits."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 import torch
@@ -12,6 +14,7 @@ from dcnr.inference.layers.base import FAMILY
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.graph import MetricSpec
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.session.recipe import Recipe
@@ -127,3 +130,14 @@ def test_tokens_and_targets_beyond_the_vocabulary_are_refused(column, message):
     batch[column][0, 15] = VOCABULARY
     with pytest.raises(ComputeError, match=message):
         Pipeline(network, random_weights(network)).run(*batch)
+
+
+def test_a_metric_measures_an_activation_as_torch_does():
+    metrics = (MetricSpec(name="hidden", type="activation_rms", node_id="block_0_swiglu"),)
+    graph = Graph.from_definition(replace(MODELS["llama"]().definition(), metrics=metrics))
+    network, batch = network_of(graph), examples((9, 30), CONTEXT, VOCABULARY)
+    weights = random_weights(network)
+    ((name, square),) = Pipeline(network, weights).forward(*batch)[0].squares
+    assert dict(in_torch(graph, dequantized(network, weights), *batch)[0].squares) == {
+        name: pytest.approx(square, rel=1e-3)
+    }

@@ -118,6 +118,11 @@ class Compiler:
         assert self.backend.target is not None
         self.operations.append(kernel.bind(self.backend.target, **arguments))
 
+    def take_operations(self) -> list[Operation]:
+        """Returns the operations so far, and starts a new list."""
+        operations, self.operations = self.operations, []
+        return operations
+
     def matrix(self, info: VNodeInfo, *names: str) -> Matrix:
         return self.matrices[" ".join(self.weights.keys(info, *names))]
 

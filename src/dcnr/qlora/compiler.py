@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -69,10 +70,23 @@ class Arenas:
 
 
 @dataclass(slots=True, kw_only=True)
+class Microbatch:
+    """The microbatch that the buffers hold, as the operations in Python read it. Its examples follow each other without padding."""
+
+    lengths: Sequence[int] = ()
+    seed: int = 0
+    step: int = 0
+    first_row: int = 0
+    squares: dict[str, float] = field(default_factory=dict)
+    """The sum of squares of each activation that a metric names."""
+
+
+@dataclass(slots=True, kw_only=True)
 class TrainingCompiler(Compiler):
     """A compiler whose buffers lie in ``arenas``."""
 
     arenas: Arenas
+    microbatch: Microbatch = field(default_factory=Microbatch)
     keeps: bool = False
     """Whether the current kernel group keeps its activations for the backward pass, instead of recomputing them."""
 

@@ -30,8 +30,7 @@ class Loss:
         self._factor = np.zeros(1, np.float32)
 
         def compiled() -> list[Callable[[int], None]]:
-            operations, compiler.operations = compiler.operations, []
-            return programs(operations, self._chunk, compiler.backend.threads, compiler.backend.target)
+            return programs(compiler.take_operations(), self._chunk, compiler.backend.threads, compiler.backend.target)
 
         if head is not None:
             self._logits = aligned((self._chunk, integer(head.settings, "out_dim")), np.float32)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
 
 import numpy as np
 
@@ -23,22 +22,10 @@ from dcnr.kernels.program import Operation, programs
 from dcnr.model.int8_base import output_head
 from dcnr.model.network import Segment, VNodeInfo
 from dcnr.model.node_type import number
-from dcnr.qlora.compiler import Pool, TrainingCompiler
+from dcnr.qlora.compiler import Microbatch, Pool, TrainingCompiler
 
 Pass = list[Callable[[int], None]]
 """Functions that are called in order with the number of tokens."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Microbatch:
-    """The microbatch that a plan's buffers hold, as the operations in Python read it. Its examples follow each other without padding."""
-
-    lengths: Sequence[int] = ()
-    seed: int = 0
-    step: int = 0
-    first_row: int = 0
-    squares: dict[str, float] = field(default_factory=dict)
-    """The sum of squares of each activation that a metric names."""
 
 
 class Plan:
@@ -50,7 +37,7 @@ class Plan:
         self._pool, self._adapters = Pool(compiler.arenas.temporaries), self._network.adapter_vnodes
         self._differentiable = training and segment.backward
         self._backwards: dict[VNodeId, Backward | None] = {}
-        self.capacity, self.kept, self.microbatch = compiler.tokens, kept, Microbatch()
+        self.capacity, self.kept = compiler.tokens, kept
         self.tokens = np.zeros(self.capacity, np.int64)
         self.values = {edge: self._lasting(self._shape(edge), 1) for edge in segment.in_edges}
         """The buffer of each edge's activations."""
@@ -81,7 +68,7 @@ class Plan:
 
     def forward(self, microbatch: Microbatch, check: Callable[[], None]) -> None:
         """Runs the forward pass on ``tokens`` and the entering ``values``. ``check`` is called in between, and may raise."""
-        self.microbatch = microbatch
+        self._compiler.microbatch = microbatch
         lengths, count = microbatch.lengths, sum(microbatch.lengths)
         positions = np.concatenate([np.arange(length) for length in lengths])
         self._compiler.locations[:count] = np.stack([np.repeat(lengths, lengths), positions], axis=1)
@@ -94,7 +81,7 @@ class Plan:
         self._run(self._backward, check)
 
     def _run(self, functions: Pass, check: Callable[[], None]) -> None:
-        count = sum(self.microbatch.lengths)
+        count = sum(self._compiler.microbatch.lengths)
         for function in functions:
             check()
             function(count)
@@ -114,7 +101,7 @@ class Plan:
 
     def _compile_forward(self, group: Sequence[VNodeInfo]) -> list[Operation]:
         compiler, inside = self._compiler, {edge for info in group for edge in info.in_edges}
-        compiler.operations, compiler.keeps = [], group[0].group in self.kept
+        compiler.keeps = group[0].group in self.kept
         compiler.arenas.activations.reset()
         entering = [self.values[edge] for edge in inside if edge in self.values]
         for info in group:
@@ -129,11 +116,11 @@ class Plan:
                 self._backwards[info.node.id] = self._add_layer(info, inputs, y)
             self.values |= dict.fromkeys(edges, y)
             for metric in self._network.metrics.get(info.node.id, ()) if self._training else ():
-                self._measure(metric.name, y)
+                _measure(compiler, metric.name, y)
         for buffer in entering:
             self._pool.release(buffer)
         self.group_bytes[group[0].group] = compiler.arenas.activations.used_bytes
-        return compiler.operations
+        return compiler.take_operations()
 
     def _is_view(self, info: VNodeInfo) -> bool:
         drops = self._training and info.node.type == "dropout" and number(info.settings, "rate") > 0
@@ -144,36 +131,11 @@ class Plan:
             scale(self._compiler, inputs[0].reshape(y.shape), 1.0, y)
             return None
         if info.node.type == "dropout":
-            return self._dropout(info, inputs[0], y)
+            return _dropout(self._compiler, info, inputs[0], y)
         return add_layer(self._compiler, info, inputs, [y])
-
-    def _dropout(self, info: VNodeInfo, x: NDArray, y: NDArray) -> Backward:
-        compiler, rate = self._compiler, number(info.settings, "rate")
-        mask = compiler.saved("mask", *y.shape)
-
-        def draw(count: int) -> None:
-            batch, width = self.microbatch, math.prod(y.shape[1:])
-            kept = [
-                dropout_kept(
-                    seed=batch.seed, vnode=info.node.id, step=batch.step, row=row, count=length * width, rate=rate
-                )
-                for row, length in enumerate(batch.lengths, batch.first_row)
-            ]
-            np.multiply(np.concatenate(kept), np.float32(1 / (1 - rate)), out=mask[:count].reshape(-1))
-
-        compiler.operations.append(draw)
-        join(compiler, "multiply", (x, mask), y)
-        return lambda dy: [join(compiler, "multiply", (dy, mask), compiler.gradient(y))]
-
-    def _measure(self, name: str, y: NDArray) -> None:
-        def measure(count: int) -> None:
-            self.microbatch.squares[name] = float(np.square(y[:count], dtype=np.float64).cumsum()[-1])
-
-        self._compiler.operations.append(measure)
 
     def _compile_backward(self, group: Sequence[VNodeInfo]) -> list[Operation]:
         compiler, gradients = self._compiler, self.gradients
-        compiler.operations = []
         compiler.arenas.gradients.reset()
         produced = {edge for info in group for slot in info.out_edges for edge in slot}
         given = [gradients[edge] for edge in produced if edge in gradients]
@@ -190,10 +152,33 @@ class Plan:
                     gradients[edge] = dx if edge in produced else scale(compiler, dx, 1.0, self._pool.take(dx.shape))
         for buffer in given:
             self._pool.release(buffer)
-        return compiler.operations
+        return compiler.take_operations()
 
     def _sum(self, terms: Sequence[NDArray]) -> NDArray:
         return terms[0] if len(terms) == 1 else join(self._compiler, "add", terms, self._compiler.gradient(terms[0]))
+
+
+def _dropout(compiler: TrainingCompiler, info: VNodeInfo, x: NDArray, y: NDArray) -> Backward:
+    mask, rate, width = compiler.saved("mask", *y.shape), number(info.settings, "rate"), math.prod(y.shape[1:])
+
+    def draw(count: int) -> None:
+        batch = compiler.microbatch
+        kept = [
+            dropout_kept(seed=batch.seed, vnode=info.node.id, step=batch.step, row=row, count=length * width, rate=rate)
+            for row, length in enumerate(batch.lengths, batch.first_row)
+        ]
+        np.multiply(np.concatenate(kept), np.float32(1 / (1 - rate)), out=mask[:count].reshape(-1))
+
+    compiler.operations.append(draw)
+    join(compiler, "multiply", (x, mask), y)
+    return lambda dy: [join(compiler, "multiply", (dy, mask), compiler.gradient(y))]
+
+
+def _measure(compiler: TrainingCompiler, metric: str, y: NDArray) -> None:
+    def measure(count: int) -> None:
+        compiler.microbatch.squares[metric] = float(np.square(y[:count], dtype=np.float64).cumsum()[-1])
+
+    compiler.operations.append(measure)
 
 
 def _needed(forward: list[Operation], backward: Sequence[Operation]) -> list[Operation]:

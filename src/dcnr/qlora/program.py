@@ -24,9 +24,9 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.qlora.adapters import AdapterBuffers, Adapters
 from dcnr.qlora.backend import Workspace
 from dcnr.qlora.base import FrozenBase
-from dcnr.qlora.compiler import Arenas, TrainingCompiler
+from dcnr.qlora.compiler import Arenas, Microbatch, TrainingCompiler
 from dcnr.qlora.loss import Loss
-from dcnr.qlora.plan import Microbatch, Plan
+from dcnr.qlora.plan import Plan
 from dcnr.qlora.planner import Planner, Slot
 from dcnr.session.dataset import IGNORED_TARGET
 
