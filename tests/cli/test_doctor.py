@@ -14,6 +14,7 @@ from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
     MAX_CLOCK_SKEW_S,
     check_clock,
+    check_int8_training,
     check_kernels,
     check_network,
     check_pairs,
@@ -98,6 +99,20 @@ def test_the_doctor_tests_the_inference_kernels(monkeypatch, value, found, fine)
     monkeypatch.setenv("DCNR_KERNELS", value)
     check = check_kernels()
     assert (found in check.found, not check.fix, check.fatal) == (True, fine, False)
+
+
+@pytest.mark.parametrize(
+    ("value", "found"),
+    [
+        pytest.param("", "with the known answer", marks=pytest.mark.trial),
+        ("torch", "is torch"),
+        ("avx3", "found 'avx3'"),
+    ],
+)
+def test_the_doctor_says_whether_this_machine_trains_on_int8_weights(monkeypatch, value, found):
+    monkeypatch.setenv("DCNR_KERNELS", value)
+    check = check_int8_training()
+    assert (found in check.found, bool(check.fix), check.fatal) == (True, bool(value), False)
 
 
 def test_the_doctor_says_how_others_reach_this_machine(tmp_path: Path) -> None:

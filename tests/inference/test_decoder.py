@@ -175,6 +175,19 @@ def test_admission_counts_the_bytes_that_the_decoder_has(name, precision, tmp_pa
     assert model.kv_cache._claimed_bytes == 64 * position_bytes
 
 
+def test_processes_that_pack_at_the_same_time_map_one_file(tmp_path):
+    network, weights, _, _ = _model("llama")
+    cache, inodes = CacheFile(tmp_path / "packed"), []
+
+    def overtake(share):
+        if not inodes:
+            Decoder(network, weights, packed=cache)
+            inodes.append(cache.path.stat().st_ino)
+
+    Decoder(network, weights, packed=cache, on_progress=overtake)
+    assert [file.stat().st_ino for file in tmp_path.iterdir()] == inodes
+
+
 def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, caplog, monkeypatch):
     network, weights, text, _ = _model("llama")
     path, rows, packs = tmp_path / "packed", _rows(text, 0, 9), []

@@ -232,7 +232,7 @@ class Lab:
         self.wait(after_s)
         return self.sent(m.Heartbeat)[-1]
 
-    def work(self) -> list[tasks.Task]:
+    def work(self, columns: int = 1) -> list[tasks.Task]:
         """Do everything that the worker and the data service are asked for, until nothing is left."""
         done: list[tasks.Task] = []
         while True:
@@ -243,7 +243,7 @@ class Lab:
                 done.append(compute.what)
                 self.do(Computed(task=compute.task, result=self._result(compute.what)))
             for fetch in fetches:
-                self.do(Fetched(id=fetch.id, tensors=(self.tensor(digest=None),)))
+                self.do(Fetched(id=fetch.id, tensors=tuple(self.tensor(digest=None) for _ in range(columns))))
 
     def _result(self, task: tasks.Task) -> Any:
         match task:

@@ -8,8 +8,10 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused, Unreachable
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.protocol.messages import Capabilities
-from dcnr.transport.grpc.group import GroupCredentials, GroupMachineClient, Leader, lend
+from dcnr.session.recipe import LORA_INT8
+from dcnr.transport.grpc.group import GroupCredentials, GroupMachineClient, GroupRefused, Leader, lend
 from tests.waiting import until
 
 SECRET, OTHER = "0" * 32, "1" * 32
@@ -108,3 +110,21 @@ async def test_a_machine_that_does_not_fit_is_refused(secret, own, reason):
     finally:
         await leader.close()
     assert changes.empty()
+
+
+async def test_a_machine_of_another_class_joins_for_an_int8_base_and_one_without_kernels_for_the_rest():
+    own, changes = replace(OWN, features=(LORA_INT8,)), asyncio.Queue()
+    leader = Leader(GroupCredentials(SECRET), own, changes.put_nowait)
+    address, lent = f"127.0.0.1:{await leader.listen('127.0.0.1:0')}", []
+    try:
+        for features, may_join in (((LORA_INT8,), True), ((), False)):
+            with pytest.raises(GroupRefused) as refused:
+                await lending(address, own=replace(own, contributing_class="other", features=features))
+            assert refused.value.int8_base == may_join
+        for machine, expected in ((replace(own, contributing_class=INT8_CLASS), (True, False)), (OWN, (False, True))):
+            lent.append(lending(address, own=machine))
+            member = (await changes.get())[-1]
+            assert (member.int8_base, member.same_class) == expected
+    finally:
+        await leader.close()
+        await asyncio.gather(*lent, return_exceptions=True)

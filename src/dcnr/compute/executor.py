@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -42,8 +42,11 @@ class TorchExecutor:
     Every task may raise :class:`~dcnr.errors.ComputeError`; then its partial results are dropped.
     """
 
-    def __init__(self, table: TensorTable, engines: Engines = no_engines) -> None:
-        self._table, self._engines = table, engines
+    def __init__(
+        self, table: TensorTable, engines: Engines = no_engines, disk_bytes: Callable[[], float] = lambda: math.inf
+    ) -> None:
+        """``disk_bytes`` returns the size up to which packed weights may be written."""
+        self._table, self._engines, self._disk_bytes = table, engines, disk_bytes
         self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], Program] = {}
         self._deferred: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
         """Gradient accumulators with deferred matrix multiplications, oldest first. An entry vanishes when its VNode is dropped."""
@@ -78,7 +81,7 @@ class TorchExecutor:
         network, recipe, vnode = task.network, task.recipe, task.vnode
         if task.files:
             assert task.written is not None
-            packed = self._engines().mapped(task.written, network, dict(task.files), math.inf)
+            packed = self._engines().mapped(task.written, network, dict(task.files), self._disk_bytes())
             state = VNodeState(network, recipe, vnode, {}, packed)
         else:
             source = None if task.source is None else self._table.get(task.source)

@@ -75,8 +75,12 @@ def load_matrices(
             on_progress(done / len(sources))
 
     if cache is not None and sources:
-        with suppress(OSError, ValueError):
+        try:
             return _mapped(cache, sources, precision)
+        except (OSError, ValueError) as error:
+            if not isinstance(error, FileNotFoundError):
+                with suppress(OSError):
+                    cache.path.unlink()
         try:
             weights = sum(math.prod(part.shape) for parts in sources.values() for part in parts)
             size_bytes = weights * WEIGHT_FORMATS[precision].group_bytes / GROUP
@@ -84,7 +88,8 @@ def load_matrices(
                 raise OSError(errno.ENOSPC, "the disk is too full")
             if size_bytes > cache.most_bytes:
                 raise OSError(errno.EDQUOT, "the disk limit has no room for it")
-            _write(cache, (matrix for _, matrix in packed()))
+            with suppress(FileExistsError):
+                _write(cache, (matrix for _, matrix in packed()))
             return _mapped(cache, sources, precision)
         except OSError as error:
             logger.warning(
@@ -94,7 +99,10 @@ def load_matrices(
 
 
 def _write(cache: CacheFile, matrices: Iterator[Matrix]) -> None:
-    """Writes the header, the arrays of each matrix, aligned to cache lines, and a CRC-32 of it all."""
+    """Writes the header, the arrays of each matrix, aligned to cache lines, and a CRC-32 of it all.
+
+    Raises ``FileExistsError`` as soon as another process has written the file, because only one file lets them share its memory.
+    """
     checksum = zlib.crc32(cache.header)
     with replacing(cache.path) as file:
         file.write(cache.header)
@@ -103,6 +111,8 @@ def _write(cache: CacheFile, matrices: Iterator[Matrix]) -> None:
                 for data in (array.data, bytes(-array.nbytes % 64)):
                     file.write(data)
                     checksum = zlib.crc32(data, checksum)
+            if cache.path.exists():
+                raise FileExistsError(cache.path)
         file.write(checksum.to_bytes(_CHECKSUM_BYTES, "little"))
 
 

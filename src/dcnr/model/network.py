@@ -122,6 +122,8 @@ class Network:
     """With LoRA, the VNodes whose weights stay those of the base release: all with parameters, except the adapters."""
     int8_base: bool = False
     """Whether the native kernels compute the model, on the packed int8 form of its frozen weights (:mod:`dcnr.model.int8_base`)."""
+    written: Definition | None = field(default=None, repr=False, compare=False)
+    """With an int8 base, the model as in its file, from which another process rebuilds this one by ``rewrites``."""
     trims_padding: bool = False
     """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
 

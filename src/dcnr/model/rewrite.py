@@ -88,7 +88,7 @@ def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
             heads |= {vnode: _stacked(run, vnode) for vnode, node in change.nodes.items() if node is not None}
         run = replace(analyse(definition), id=network.id, rewrites=(*run.rewrites, name), heads=heads)
     if lora is not None and INT8_BASE in names:
-        run = on_int8_base(with_adapters(with_head_beside_loss(run), lora))
+        run = replace(on_int8_base(with_adapters(with_head_beside_loss(run), lora)), written=network.definition)
     elif lora is not None:
         run = with_adapters(run, lora)
     if "trim_padding" in names:

@@ -105,10 +105,17 @@ class _Program:
         program, activations = saved
         input_grads, of_adapters = program.backward(activations, [np.asarray(each) for each in grads], check)
         # The workspace is free again, so the next microbatch runs while these gradients are quantized.
-        for vnode, gradients in of_adapters.items():
-            earlier = weights[vnode].sums.get(vnode, {}) if microbatch else {}
-            for name, gradient in gradients.items():
-                if name in earlier:
-                    gradient += earlier[name]
-                weights[vnode].keep(microbatch, vnode, name, None, gradient, ())
+        accumulate(weights, of_adapters, microbatch)
         return tuple(input_grads)
+
+
+def accumulate(
+    weights: Mapping[VNodeId, Gradients], of_adapters: Mapping[VNodeId, Mapping[str, Any]], microbatch: int
+) -> None:
+    """Adds the gradients of a microbatch's adapters to their accumulators, which take over the arrays."""
+    for vnode, gradients in of_adapters.items():
+        earlier = weights[vnode].sums.get(vnode, {}) if microbatch else {}
+        for name, gradient in gradients.items():
+            if name in earlier:
+                gradient += earlier[name]
+            weights[vnode].keep(microbatch, vnode, name, None, gradient, ())

@@ -54,8 +54,13 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     from dcnr.compute.numeric_class import requirements
     from dcnr.inference.constraints.matcher import constraints_feature
     from dcnr.model.compatibility import catalogue_digest, offered
-    from dcnr.session.recipe import FEATURES, PORTABLE
+    from dcnr.roles.int8_training import why_no_int8_training
+    from dcnr.session.recipe import FEATURES, LORA_INT8, PORTABLE
 
+    lacking = set() if portable else {PORTABLE}
+    if reason := why_no_int8_training():
+        logger.warning("this machine does not train on int8 weights: %s", reason)
+        lacking.add(LORA_INT8)
     if memory_bytes is None:
         memory_bytes = default_memory_bytes()
         if memory_bytes <= 0:
@@ -71,7 +76,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
         catalogue=catalogue_digest(),
         hostname=socket.gethostname(),
         node_types=offered(),
-        features=(*(name for name in FEATURES if portable or name != PORTABLE), constraints_feature()),
+        features=(*(name for name in FEATURES if name not in lacking), constraints_feature()),
         contributing_class=numeric_class if threads == 1 else "",
         libraries=requirements(),
     )

@@ -2,6 +2,7 @@
 
 ``python -m dcnr.roles.contributing THREADS KERNELS HOME [DEVICE GPU_BYTES]``, with ``best``, ``portable`` or ``portable-1`` kernels. It is a separate process so that each
 microbatch has one thread, whatever the PNode's count: all contributors must compute the same bits. It ends when its stdin is closed.
+With ``THREADS int8 HOME DISK_BYTES`` it trains on an int8 base, without torch, and all threads compute one microbatch.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ import json
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
 if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 1:
@@ -21,12 +24,16 @@ if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 1:
 
 from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
+from dcnr.model.lora import INT8
 from dcnr.pnode.data_parallel import tasks
 from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
-from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorTable
+from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorBackend, TensorTable
 from dcnr.runtime.worker import outcome
 from dcnr.session.recipe import PORTABLE
+
+if TYPE_CHECKING:
+    from dcnr.roles.gpu import GpuProcess
 
 
 class _TrackedCalls:
@@ -49,7 +56,11 @@ class _TrackedCalls:
 class _TaskRunner:
     """Main loop of the data-parallel worker process: runs the tasks from ``pipes``, microbatches on a thread pool, and writes the results."""
 
-    def __init__(self, executor: Executor, table: TensorTable, pipes: frames.Pipes) -> None:
+    def __init__(self, executor: Executor, table: TensorTable, pipes: frames.Pipes, *, in_turn: bool) -> None:
+        """``in_turn``: outside a group, the executor computes one microbatch at a time, while another waits or is quantized."""
+        self._in_turn, self._in_group = in_turn, False
+        self._finished_at = 0.0
+        """Monotonic time at which the newest microbatch has finished."""
         self._executor, self._table, self._pipes = executor, table, pipes
         self._pool_lock = threading.Lock()
         self._threads = 0
@@ -88,6 +99,7 @@ class _TaskRunner:
             request = self._waiting[task] = tasks.unpack(data, self._keep)
             if isinstance(request, tasks.Open):  # In a group, most of them wait for other machines.
                 self._grow_pool(request.window)
+                self._in_group = bool(request.window)
             (self._microbatches if isinstance(request, tasks.Microbatch) else self._others).put(task)
 
     def _keep(self, shape: tuple[int, ...], dtype: str, data: memoryview) -> TensorRef:
@@ -113,10 +125,18 @@ class _TaskRunner:
         if isinstance(done, Computed):
             if isinstance(done.result, tasks.MicrobatchDone):
                 self._grow_pool(done.result.gpu_lanes)
+                if self._in_turn and not self._in_group:
+                    done = replace(done, result=self._without_wait(done.result))
             self._send(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
         else:
             self._send(frames.END, task, _failure(done.reason, done.vnode or ""))
         return closed
+
+    def _without_wait(self, done: tasks.MicrobatchDone) -> tasks.MicrobatchDone:
+        """Takes the time of the previous microbatch off the duration of one that has overlapped with it."""
+        with self._pool_lock:
+            before, self._finished_at = self._finished_at, time.monotonic()
+            return replace(done, seconds=min(done.seconds, self._finished_at - before))
 
     def _view(self, ref: TensorRef) -> memoryview:
         return self._table.backend.view(self._table.get(ref.handle))
@@ -130,38 +150,55 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 
 
 def main() -> int:
-    threads, kernels, home, *device = sys.argv[1:]
+    threads, kernels, home, *further = sys.argv[1:]
     from dcnr.compute import environment
     from dcnr.model.io import node_packages
 
-    environment.keep_freed_memory()  # Before the first thread starts.
+    if not (int8 := kernels == INT8):
+        environment.keep_freed_memory()  # Before the first thread starts.
     pipes = open_pipes()
-    environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
-    # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
-    if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
-        environment.downgrade_portable()
-    from dcnr.compute.backend import TorchBackend
+    backend, gpu = (None, None) if int8 else _load_torch(kernels, Path(home), further)
     from dcnr.compute.data_parallel.executor import ModelExecutor
-    from dcnr.roles.gpu import GpuProcess
+    from dcnr.compute.engine import no_engines
     from dcnr.roles.group import connect
-    from dcnr.runtime.tensors import CountedTable
+    from dcnr.roles.int8_training import chosen_engines
+    from dcnr.runtime.tensors import CountedTable, NumpyBackend
     from dcnr.system.home import HomeObjects
 
-    node_packages.install()
-    table = CountedTable(TorchBackend())
+    if not int8:  # Their node types have no native kernels, and their packages may import torch.
+        node_packages.install()
+    table = CountedTable(backend or NumpyBackend())
+    engines, disk_bytes = (chosen_engines(int(threads)), float(further[0])) if int8 else (no_engines, 0.0)
     waiting: set[int] = set()
-    gpu = GpuProcess(device[0], int(device[1]), Path(home)) if device and device[0] != "cpu" else None
     executor = ModelExecutor(
-        table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting), gpu
+        table,
+        HomeObjects(Path(home)),
+        lambda to: _TrackedCalls(connect(Path(home), to), waiting),
+        gpu,
+        engines,
+        disk_bytes,
     )
-    worker = _TaskRunner(executor, table, pipes)
+    worker = _TaskRunner(executor, table, pipes, in_turn=int8)
 
     def waits() -> bool:
         return bool(waiting) or (gpu is not None and gpu.waiting)
 
     threading.Thread(target=worker.keep_alive, args=(waits,), name="keepalive", daemon=True).start()
-    worker.run(int(threads))
+    worker.run(2 if int8 else int(threads))  # One microbatch is quantized while the next computes.
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.
+
+
+def _load_torch(kernels: str, home: Path, device: list[str]) -> tuple[TensorBackend, GpuProcess | None]:
+    from dcnr.compute import environment
+
+    environment.prepare(1, portable=kernels.startswith(PORTABLE), forked=True)
+    # A PNode of version 0.2 that was upgraded while it runs names no device, and means its own revision.
+    if kernels == environment.FIRST_PORTABLE or (kernels == PORTABLE and not device):
+        environment.downgrade_portable()
+    from dcnr.compute.backend import TorchBackend
+    from dcnr.roles.gpu import GpuProcess
+
+    return TorchBackend(), GpuProcess(device[0], int(device[1]), home) if device and device[0] != "cpu" else None
 
 
 if __name__ == "__main__":

@@ -12,11 +12,9 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import IO
 
 from dcnr.compute.gpu.faults import FAULTS
 from dcnr.config import LIMITS
@@ -149,28 +147,12 @@ class GpuProcess:
 
 def _exchange(process: children.ChildProcess, parcel: Parcel, reply: Future[Parcel]) -> None:
     try:
-        _write(process.stdin, parcel)
-        reply.set_result(_read(lambda: frames.read(process.stdout)))
+        frames.write_parcel(process.stdin, parcel)
+        reply.set_result(frames.read_parcel(lambda: frames.read(process.stdout)))
     except ComputeError as error:
         reply.set_exception(error)
     except (OSError, ValueError, EOFError):
         reply.set_exception(ComputeError(f"its process has ended with code {process.wait()}"))
-
-
-def _write(file: IO[bytes], parcel: Parcel) -> None:
-    head, contents = parcel
-    file.write(frames.pack(frames.DATA, len(contents), head.encode()))
-    for content in contents:
-        file.write(frames.pack(frames.DATA, 0, bytes(content[:])))
-    file.flush()
-
-
-def _read(next_frame: Callable[[], frames.Frame]) -> Parcel:
-    """Reads a call or its reply. Raises :class:`ComputeError` for a failure."""
-    kind, count, head = next_frame()
-    if kind == frames.END:
-        raise ComputeError(head.decode())
-    return head.decode(), [next_frame()[2] for _ in range(count)]
 
 
 def main() -> int:
@@ -186,9 +168,9 @@ def main() -> int:
     node_packages.install()
     server = GpuServer()
     while True:
-        done = outcome(server, 0, _read(pipes.inbox.get))
+        done = outcome(server, 0, frames.read_parcel(pipes.inbox.get))
         if isinstance(done, Computed):
-            _write(pipes.out, done.result)
+            frames.write_parcel(pipes.out, done.result)
         else:
             reason = done.reason.strip().partition("\n")[0][:_REASON_CHARACTERS]
             pipes.send(frames.END, data=reason.encode(), flush=True)

@@ -93,11 +93,14 @@ def run_member(
         own = replace(own, threads=threads, gflops=threads * own.gflops)
         from dcnr.compute.data_parallel.remote_partition import PartitionServer
         from dcnr.compute.portable import is_supported
+        from dcnr.model.int8_base import INT8_CLASS
         from dcnr.model.memory import mb
+        from dcnr.roles.int8_training import chosen_engines
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
+        from dcnr.session.recipe import LORA_INT8
         from dcnr.transport.grpc.group import GroupCredentials, GroupRefused, lend
 
-        shown, part, waits = GroupCredentials(secret), PartitionServer(tell), False
+        shown, part, waits = GroupCredentials(secret), PartitionServer(tell, chosen_engines(threads)), False
 
         def method_of(parcel: Parcel) -> str:
             if (method := str(json.loads(parcel[0])[1])) == "open":
@@ -119,15 +122,20 @@ def run_member(
             nonlocal waits
             waits = False
             tell(f"this machine is in the group of {leader}, and lends it {mb(own.memory_bytes)}")
+            if own.contributing_class == INT8_CLASS:
+                tell("its numeric class is not the leader's, so it only takes part in LoRA sessions with an int8 base")
 
         while True:
             try:
                 lend(shown, leader, own, watched, accepted, idle)
             except GroupRefused as error:
-                if not follows or error.portable == portable or not is_supported():
+                if follows and error.portable != portable and is_supported():
+                    tell(f"starting again with {'portable' if error.portable else 'native'} kernels, as the leader has")
+                    restart.with_variable(OFFER_PORTABLE, str(int(error.portable)))
+                if not error.int8_base or LORA_INT8 not in own.features:
                     raise
-                tell(f"starting again with {'portable' if error.portable else 'native'} kernels, as the leader has")
-                restart.with_variable(OFFER_PORTABLE, str(int(error.portable)))
+                own = replace(own, contributing_class=INT8_CLASS)
+                continue
             except Unreachable as error:
                 part.close()
                 if not waits:

@@ -11,7 +11,7 @@ import logging
 import math
 import os
 import sys
-from collections.abc import Awaitable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -36,11 +36,12 @@ from dcnr.pnode.continuation import CONTINUATION
 from dcnr.pnode.data_parallel import tasks as model_tasks
 from dcnr.pnode.fence import FENCE
 from dcnr.pnode.limits import VolunteerLimits
-from dcnr.pnode.pnode import PNodeMachine
+from dcnr.pnode.pnode import INT8_WITHDRAWN, PNodeMachine
 from dcnr.protocol.messages import Capabilities, Register, Registered
 from dcnr.roles.capabilities import default_memory_bytes, serving_threads
 from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
+from dcnr.roles.kernel_process import KernelProcess
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, open_sources, seed_of, stop_on_signals
@@ -53,6 +54,7 @@ from dcnr.runtime.ports import EventSink, ObjectTransfer
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.worker import ThreadWorker
+from dcnr.session.recipe import LORA_INT8
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
@@ -78,6 +80,7 @@ class PNodeProcess:
 
     hub: LinkHub
     machine: PNodeMachine
+    sink: EventSink
 
     def __init__(self, options: PNodeOptions, folder: HomeFolder, capabilities: Capabilities) -> None:
         self.options, self.folder = options, folder
@@ -92,17 +95,21 @@ class PNodeProcess:
         self.bootstrap = options.bootstrap if self.member is None else self.member.addresses
         self.security = None if self.member is None else self.member.security
         self.capabilities = capabilities if self.member is None else replace(capabilities, hostname=alias())
-        executor, self.liar = TorchExecutor(self.table), None
+        self.throttle = Throttle()
+        kernels = KernelProcess(options.threads, self.throttle.track)
+        executor, self.liar = TorchExecutor(self.table, lambda: kernels, folder.weights.spare_bytes), None
         if options.misbehave:
             from dcnr.roles.misbehaving import Liar
 
             assert self.security is not None
             self.liar = Liar(tuple(options.misbehave), executor, self.table, self.security)
-        self.throttle = Throttle()
         self.worker = ThreadWorker(
-            self.liar.executor if self.liar else executor, executor.use_idle_time, self.throttle.gate
+            self.liar.executor if self.liar else executor,
+            executor.use_idle_time,
+            self.throttle.gate,
+            kernels.cpu_seconds,
         )
-        self.training = TrainingWorkers(options, folder.path, self._pack, self.throttle)
+        self.training = TrainingWorkers(options, folder.path, self._pack, self.throttle, folder.weights.spare_bytes)
         self.training_workers: Sequence[ProcessWorker] = ()
         self.relay = Relay(LIMITS, self.pace) if options.relay else None
         self.limiter = Limiter(self, options)
@@ -129,6 +136,7 @@ class PNodeProcess:
     ) -> tuple[int, str]:
         """Listens on the first free address and runs until shutdown. Returns the exit code, and the reason if the process must restart."""
         options, folder, driver, pace = self.options, self.folder, self.driver, self.pace
+        self.sink = sink
         folder.weights.limit_bytes = options.cache_limit_bytes
         folder.weights.nearby = None if store is None else store.root / WEIGHTS
         servings = self._serving_processes()
@@ -175,7 +183,7 @@ class PNodeProcess:
                 ports = Ports(
                     links=hub,
                     home=folder,
-                    sink=sink,
+                    sink=self,
                     workers=(self.worker, *self.training_workers),
                     servings=servings,
                     check_frame=machine.check_frame,
@@ -302,6 +310,14 @@ class PNodeProcess:
         memory, threads = tuple(each.memory_bytes for each in members), sum(each.threads for each in members)
         self.capabilities = replace(self.capabilities, member_bytes=memory, member_threads=threads)
         self.offer_changed.set()
+
+    def emit(self, kind: str, session: str | None, data: Mapping[str, Any]) -> None:
+        """Logs an event of the state machine. If the int8 kernels have failed, the PNode registers again without their feature."""
+        self.sink.emit(kind, session, data)
+        if kind == INT8_WITHDRAWN:
+            features = tuple(name for name in self.capabilities.features if name != LORA_INT8)
+            self.capabilities = replace(self.capabilities, features=features)
+            self.offer_changed.set()
 
     # --- the volunteer's limits (``LimitedPNode``) ---------------------------------------------------------
 

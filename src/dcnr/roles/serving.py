@@ -90,14 +90,20 @@ def chosen_backend(precision: str, threads: int) -> Backend:
     :class:`UsageError` if it names none."""
     from dcnr.inference.compiler import Backend
     from dcnr.inference.serving_class import find_backend
+
+    if not (target := chosen_target()):
+        return Backend(target=None, threads=threads, fallback=f"{KERNELS} is torch")
+    return find_backend(precision, threads, target)
+
+
+def chosen_target() -> str:
+    """The name of the kernel target that :data:`KERNELS` chooses; '' = torch. Raises :class:`UsageError` if it names none."""
     from dcnr.kernels.target import NATIVE, TARGETS
 
     target = os.environ.get(KERNELS, "").lower() or NATIVE
-    if target == "torch":
-        return Backend(target=None, threads=threads, fallback=f"{KERNELS} is torch")
-    if target not in TARGETS:
+    if target not in (*TARGETS, "torch"):
         raise UsageError(f"{KERNELS}: found {target!r}, expected one of {', '.join(TARGETS)}, torch")
-    return find_backend(precision, threads, target)
+    return "" if target == "torch" else target
 
 
 def threads_for(written: Network, most: int) -> int:

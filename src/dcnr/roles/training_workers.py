@@ -16,10 +16,12 @@ from dcnr.compute import environment
 from dcnr.compute.portable import is_supported
 from dcnr.config import LIMITS
 from dcnr.machine import Computed
+from dcnr.model.lora import INT8
 from dcnr.pnode.data_parallel import tasks
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles import gpu
 from dcnr.roles.pnode_options import PNodeOptions
+from dcnr.runtime import children
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
 from dcnr.session.recipe import PORTABLE
@@ -27,19 +29,38 @@ from dcnr.system.throttle import Throttle
 
 logger = logging.getLogger("dcnr.roles.pnode")
 
+_INT8_RESULT_S = 900.0
+"""Least timeout for the next result of the worker for an int8 base. One microbatch takes a second, and the next, a long one, minutes."""
+
 
 class TrainingWorkers:
-    """Creates the workers of a PNode's ``contributing_class`` and ``portable_class``, whose processes start when a session needs them."""
+    """Creates the workers of a PNode's ``contributing_class`` and ``portable_class``, and for an int8 base. Their processes start when a
+    session needs them."""
 
-    def __init__(self, options: PNodeOptions, home: Path, pack: Callable[[Any], bytes], throttle: Throttle) -> None:
-        """``pack`` serializes a task."""
+    def __init__(
+        self,
+        options: PNodeOptions,
+        home: Path,
+        pack: Callable[[Any], bytes],
+        throttle: Throttle,
+        disk_bytes: Callable[[], int],
+    ) -> None:
+        """``pack`` serializes a task. ``disk_bytes`` returns what the home's disk limit leaves for packed weights."""
+        self._disk_bytes = disk_bytes
         self._options, self._home, self._pack, self._throttle = options, home, pack, throttle
         self._device = "cpu"
         """The device of the workers; a GPU only after its self-test."""
 
-    def workers(self) -> tuple[ProcessWorker, ProcessWorker]:
+    def workers(self) -> tuple[ProcessWorker, ProcessWorker, ProcessWorker]:
         """Returns the workers in the order of :mod:`dcnr.pnode.data_parallel.worker_process`."""
-        return self._worker(environment.FIRST_PORTABLE if self._options.portable else "best"), self._worker(PORTABLE)
+        first = self._worker(environment.FIRST_PORTABLE if self._options.portable else "best")
+        limits = replace(LIMITS, worker_result_s=_INT8_RESULT_S)
+        return first, self._worker(PORTABLE), ProcessWorker(self._start_int8, self._pack, tasks.unpack, limits)
+
+    def _start_int8(self) -> children.ChildProcess:
+        # A new program, because the fork servers have loaded torch.
+        arguments = self._options.threads, INT8, self._home, self._disk_bytes()
+        return self._throttle.track(children.start(PROGRAM, arguments, os.environ | environment.variables(1)))
 
     def _worker(self, kernels: str) -> ProcessWorker:
         options, portable = self._options, kernels.startswith(PORTABLE)
@@ -52,7 +73,7 @@ class TrainingWorkers:
 
     async def offered(self, own: Capabilities) -> Capabilities:
         """Adds to the capabilities of the PNode's process what its workers offer."""
-        options, (first, second) = self._options, self.workers()
+        options, (first, second, _) = self._options, self.workers()
         single = tasks.Measured(numeric_class=own.numeric_class, class_facts=(), gflops=own.gflops)
 
         async def measure(worker: ProcessWorker, *, portable: bool, same: bool) -> tasks.Measured | None:

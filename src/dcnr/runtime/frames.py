@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import json
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass
 from queue import SimpleQueue
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
+
+from dcnr.errors import ComputeError
+
+if TYPE_CHECKING:
+    from dcnr.runtime.ports import Parcel
 
 _HEAD = struct.Struct("<BQQ")
 HEAD_BYTES = _HEAD.size
@@ -48,6 +54,23 @@ def read(file: IO[bytes]) -> Frame:
         if len(data := file.read(size)) == size:
             return kind, number, data
     raise EOFError
+
+
+def write_parcel(file: IO[bytes], parcel: Parcel) -> None:
+    """Writes a call or its reply as frames."""
+    head, contents = parcel
+    file.write(pack(DATA, len(contents), head.encode()))
+    for content in contents:
+        file.write(pack(DATA, 0, bytes(content[:])))
+    file.flush()
+
+
+def read_parcel(next_frame: Callable[[], Frame]) -> Parcel:
+    """Reads a call or its reply. Raises :class:`ComputeError` for a failure."""
+    kind, count, head = next_frame()
+    if kind == END:
+        raise ComputeError(head.decode())
+    return head.decode(), [next_frame()[2] for _ in range(count)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,11 +34,16 @@ class ThreadWorker:
     unbounded, because the state machine limits the number of queued tasks (``Limits.compute_queue``)."""
 
     def __init__(
-        self, executor: Executor, use_idle_time: Callable[[], bool] = lambda: False, gate: threading.Event | None = None
+        self,
+        executor: Executor,
+        use_idle_time: Callable[[], bool] = lambda: False,
+        gate: threading.Event | None = None,
+        child_cpu_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Create a worker. ``use_idle_time`` is called while the queue is empty: it does a small part of a later task's work, returns False
-        if there is none, and raises nothing. While ``gate`` is not set, no task begins."""
-        self._executor, self._gate = executor, gate
+        if there is none, and raises nothing. While ``gate`` is not set, no task begins. ``child_cpu_s`` returns the CPU time of a
+        process that computes for the tasks."""
+        self._executor, self._gate, self._child_cpu_s = executor, gate, child_cpu_s
         self._use_idle_time = use_idle_time
         self._order: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         self._waiting: dict[int, Any] = {}
@@ -58,7 +63,7 @@ class ThreadWorker:
         task, cpu_s = None, 0.0
         if (current := self._current) is not None:
             with contextlib.suppress(OSError):  # The thread has just ended.
-                task, cpu_s = current[0], current[1]()
+                task, cpu_s = current[0], current[1]() + self._child_cpu_s()
         if task is not None and task == before and cpu_s > before_cpu_s:
             self._post(WorkerActive())
         self._loop.call_later(LIMITS.worker_check_s, self._check, task, cpu_s)

@@ -19,7 +19,7 @@ from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, pri
 from dcnr.cli.up import is_free
 from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
-from dcnr.errors import DCNRError, StoreError, UsageError
+from dcnr.errors import ComputeError, DCNRError, StoreError, UsageError
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.roles.pnode_options import REACHABILITY
 from dcnr.roles.state import state_folder
@@ -69,6 +69,19 @@ def check_kernels() -> Check:
     if backend.target is None:
         return Check(name="kernels", found=f"not used: {backend.fallback}", fix=f"correct that on a PNode: {FALLBACK}")
     return Check(name="kernels", found=f"{DEFAULT_FORMAT.name} for {backend.target.cpu}, with the known answer")
+
+
+def check_int8_training() -> Check:
+    """Compile the training kernels and run their known-answer test, as a PNode does before it trains on int8 weights."""
+    from dcnr.roles.int8_training import chosen_engines
+
+    try:
+        chosen_engines(1)()
+    except ComputeError as error:
+        return Check(
+            name="training", found=str(error), fix="correct that on a PNode: it only trains LoRA on a float32 base"
+        )
+    return Check(name="training", found="LoRA on int8 weights, with the known answer")
 
 
 def check_port(name: str, port: int) -> Check:
@@ -261,6 +274,7 @@ def checks(store: str | None, network: str | None, home: Path | None = None) -> 
     yield check_python()
     yield check_torch()
     yield check_kernels()
+    yield check_int8_training()
     yield check_port("orchestrator port", ORCHESTRATOR_PORT)
     yield check_port("pnode port", PNODE_PORT)
     yield check_proxy(os.environ)

@@ -82,8 +82,10 @@ class ModelExecutor:
         connect: Connect | None = None,
         gpu: Gpu | None = None,
         engines: Engines = no_engines,
+        disk_bytes: float = math.inf,
     ) -> None:
-        self._gpu, self._engines = gpu, engines
+        """``disk_bytes``: the size up to which packed weights may be written."""
+        self._gpu, self._engines, self._disk_bytes = gpu, engines, disk_bytes
         self._offload: Offload | None = None
         self._table, self._objects, self._connect = table, objects, connect
         self._model: _OpenModel | None = None
@@ -106,7 +108,7 @@ class ModelExecutor:
             return t.Closed()
         if isinstance(task, t.Open):
             begun = time.perf_counter()
-            self._model = _OpenModel(task, self._objects, self._connect, self._engines, frozen)
+            self._model = _OpenModel(task, self._objects, self._connect, self._engines, frozen, self._disk_bytes)
             if (
                 self._gpu is not None
                 and self._offload is None
@@ -145,6 +147,7 @@ class _OpenModel:
         connect: Connect | None,
         engines: Engines,
         frozen: Mapping[VNodeId, VNodeState],
+        disk_bytes: float,
     ) -> None:
         """``frozen``: states of frozen VNodes that this process has loaded already."""
         self.whole, self._opened = whole_model(task, engines), task
@@ -175,17 +178,17 @@ class _OpenModel:
         self._steps: dict[int, _StepAccounting] = {}
         """Bookkeeping of the steps for which microbatches can be computed: the next one and, with the one-step delay, the one after."""
         try:
-            self._load(task, frozen)
+            self._load(task, frozen, disk_bytes)
         except BaseException:
             self.end()
             raise
 
-    def _load(self, task: t.Open, loaded: Collection[VNodeId]) -> None:
+    def _load(self, task: t.Open, loaded: Collection[VNodeId], disk_bytes: float) -> None:
         for address, remote in self._remotes.items():
             remote.open(task, address)
         given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
         if self.whole.network.int8_base and not loaded:
-            loaded = self._map_base(task)
+            loaded = self._map_base(task, disk_bytes)
         for vnode in self._base if task.weights else self.whole.holders:
             if vnode not in loaded:
                 source = self._objects.read(self._session, given[vnode]) if vnode in given else None
@@ -196,14 +199,14 @@ class _OpenModel:
         for ahead in range(1 + self.delay):
             self._begin(ahead)
 
-    def _map_base(self, task: t.Open) -> Collection[VNodeId]:
+    def _map_base(self, task: t.Open, disk_bytes: float) -> Collection[VNodeId]:
         """Maps the int8 weights of this machine's frozen VNodes, if the weight cache has all their objects. Returns the mapped VNodes."""
         whole = self.whole
         files = {v: self._objects.cached(sha256) for v, sha256 in self._base.items() if whole.hosts[v] == HERE}
         if not files or not all(files.values()):
             return ()
         written = analyse(from_canonical_json(task.definition.encode()))
-        packed = whole.engines().mapped(written, whole.network, files, math.inf)
+        packed = whole.engines().mapped(written, whole.network, files, disk_bytes)
         self._partitions[HERE].frozen = {v: VNodeState(whole.network, self._recipe, v, {}, packed) for v in files}
         return files
 

@@ -16,10 +16,12 @@ from dcnr.errors import AddressInUse, ComputeError, Refused, Unreachable
 from dcnr.machine import Computed, Member
 from dcnr.membership.identity import TLS_NAME
 from dcnr.membership.reachability import join_address
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.protocol.messages import Capabilities
 from dcnr.runtime.keys import group_certificate
 from dcnr.runtime.ports import Executor, Parcel
 from dcnr.runtime.worker import outcome
+from dcnr.session.recipe import LORA_INT8
 from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.dial_back import own_address
 from dcnr.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome
@@ -37,14 +39,17 @@ _CHANNEL = [
 ]
 _PORTABLE = "dcnr-portable"
 """Key in the trailing metadata of a leader's refusal, which is 1 if its group computes with the portable kernels."""
+_INT8_BASE = "dcnr-int8-base"
+"""Key in the same metadata, which is 1 if the leader would accept the machine with the numeric class of an int8 base."""
 
 
 class GroupRefused(Refused):
-    """A leader's refusal of a machine. ``portable``: whether the group computes with the portable kernels."""
+    """A leader's refusal of a machine. ``portable``: whether the group computes with the portable kernels. ``int8_base``: whether the
+    machine may join for sessions with an int8 base alone, by offering their numeric class."""
 
-    def __init__(self, message: str, portable: bool) -> None:
+    def __init__(self, message: str, portable: bool, int8_base: bool = False) -> None:
         super().__init__(message)
-        self.portable = portable
+        self.portable, self.int8_base = portable, int8_base
 
 
 class GroupCredentials:
@@ -60,7 +65,8 @@ class GroupCredentials:
 
 
 class Leader:
-    """gRPC server of a PNode that leads a group of machines: accepts those of ``own``'s numeric class, and reports them to ``changed``."""
+    """gRPC server of a PNode that leads a group of machines: accepts those of ``own``'s numeric class or that of an int8 base, and
+    reports them to ``changed``."""
 
     def __init__(
         self, secret: GroupCredentials, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]
@@ -93,11 +99,19 @@ class Leader:
             notes.put_nowait(idle)
 
     async def _lend(self, offer: GroupOffer, context: Any) -> AsyncIterator[GroupWelcome]:
-        if reason := self._obstacle(offer):
+        if reason := self._obstacle(offer, offer.numeric_class):
             portable = self._own.contributing_class == self._own.portable_class
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason, ((_PORTABLE, str(int(portable))),))
+            flags = (_PORTABLE, str(int(portable))), (_INT8_BASE, str(int(not self._obstacle(offer, INT8_CLASS))))
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason, flags)
         address = join_address(str(transport.caller_address(context)), offer.port)
-        member = Member(address=address, memory_bytes=offer.memory_bytes, threads=offer.threads, gflops=offer.gflops)
+        member = Member(
+            address=address,
+            memory_bytes=offer.memory_bytes,
+            threads=offer.threads,
+            gflops=offer.gflops,
+            int8_base=LORA_INT8 in offer.features,
+            same_class=offer.numeric_class != INT8_CLASS,
+        )
         async with grpc.aio.secure_channel(address, self._secret.client, _CHANNEL) as back:
             if await _connects(back):
                 self._members[address] = member
@@ -116,17 +130,18 @@ class Leader:
                         self._changed(tuple(self._members.values()))
         await context.abort(grpc.StatusCode.UNAVAILABLE, f"it cannot connect to {address}: is there a firewall?")
 
-    def _obstacle(self, offer: GroupOffer) -> str:
+    def _obstacle(self, offer: GroupOffer, numeric_class: str) -> str:
         own = self._own
         if offer.version != GROUP_VERSION:
             return f"its groups have version {GROUP_VERSION}, those of this machine {offer.version}: install the same DCNR on both"
-        if offer.numeric_class != own.contributing_class:
+        int8_base = numeric_class == INT8_CLASS and LORA_INT8 in own.features and LORA_INT8 in offer.features
+        if numeric_class != own.contributing_class and not int8_base:
             return (
                 f"the bits would differ: its numeric class is {own.contributing_class[:8]}, that of this machine "
                 f"{offer.numeric_class[:8]}. Install the same DCNR and torch on both, and for x86 CPUs of different types start "
                 "the leader with --portable"
             )
-        if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features}:
+        if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features, LORA_INT8}:
             return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
         if min(offer.memory_bytes, offer.threads) < 1 or not offer.gflops > 0:
             return "a group machine must offer memory and a thread"
@@ -223,8 +238,9 @@ def lend(
     except grpc.RpcError as error:
         reason = call.details() or ""
         if call.code() == grpc.StatusCode.FAILED_PRECONDITION:
-            portable = any(pair[0] == _PORTABLE and pair[1] == "1" for pair in call.trailing_metadata() or ())
-            raise GroupRefused(f"the leader at {leader} refuses this machine: {reason}", portable) from error
+            flags = {pair[0] for pair in call.trailing_metadata() or () if pair[1] == "1"}
+            message = f"the leader at {leader} refuses this machine: {reason}"
+            raise GroupRefused(message, _PORTABLE in flags, _INT8_BASE in flags) from error
         if "CERTIFICATE_VERIFY_FAILED" in reason:
             raise Refused(f"the program at {leader} does not have this secret: use what the leader prints") from error
         raise Unreachable(with_privacy_advice(reason)) from error

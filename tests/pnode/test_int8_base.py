@@ -1,0 +1,248 @@
+"""Training on an int8 base in a PNode's state machine: its memory beside evaluations and replicas, its loading, and failing kernels."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.huggingface.importing import read_definition
+from dcnr.ids import SERVING, Epoch, Instance
+from dcnr.machine import (
+    Compute,
+    Computed,
+    ComputeFailed,
+    Download,
+    Emit,
+    Kept,
+    Member,
+    Obtain,
+    Persist,
+    Persisted,
+    Serve,
+    Served,
+    StopServing,
+    WorkerActive,
+)
+from dcnr.membership.roster import Node, Roster
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.int8_memory import packed_bytes
+from dcnr.model.lora import LoRA
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.pnode import tasks
+from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.pnode.data_parallel.tasks import NO_KERNELS
+from dcnr.pnode.data_parallel.worker_process import INT8_WORKER
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import Recipe
+from tests.pnode.lab import ME, ORCHESTRATOR, SESSION, Lab
+from tests.records import RECORD
+
+GIB = 1 << 30
+RECIPE = Recipe(steps=3, batch_size=8, microbatches=8, gradient_bits=8, lora=LoRA(base_precision="int8"))
+FIELDS = "model_type num_hidden_layers hidden_size num_attention_heads num_key_value_heads head_dim intermediate_size vocab_size"
+SHAPES = {
+    "tiny": ("llama", 2, 64, 2, 2, 32, 128, 100),
+    "SmolLM2-1.7B": ("llama", 24, 2048, 32, 32, 64, 8192, 49152),
+    "Qwen3-4B": ("qwen3", 36, 2560, 32, 8, 128, 9728, 151936),
+}
+
+
+@cache
+class Model:
+    """The messages with which a PNode is asked to train, evaluate and serve a model on sequences of 1,024 tokens."""
+
+    def __init__(self, name: str) -> None:
+        config = dict(zip(FIELDS.split(), SHAPES[name], strict=True))
+        with TemporaryDirectory() as folder:
+            more = {"tie_word_embeddings": True, "max_position_embeddings": 8192}
+            Path(folder, "config.json").write_text(json.dumps(config | more))
+            written = analyse(read_definition(Path(folder), context=1024))
+        network = self.network = rewritten(written, (*TRAINING, *RECIPE.rewrites))
+        record = replace(RECORD, network=written.id, recipe=RECIPE, rewrites=network.rewrites).to_bytes()
+        definition = canonical_json(written.definition)
+        refs = {
+            vnode: m.StateRef(vnode=vnode, sha256=hashlib.sha256(vnode.encode()).hexdigest(), size_bytes=1, token="")
+            for vnode, info in network.vnodes.items()
+            if info.parameters
+        }
+        frozen = tuple(ref for vnode, ref in refs.items() if vnode in network.frozen)
+        common = {"session": SESSION, "epoch": Epoch(1), "owner": ORCHESTRATOR, "instance": Instance(2)}
+        common |= {"definition": definition, "record": record}
+        self.stage = m.Tickets(
+            **common,
+            network=written.id,
+            placement=tuple(m.Location(vnode=vnode, peer=ME) for vnode in network.vnodes),
+            neighbours=(),
+            window=1,
+            base_step=0,
+            states=tuple(ref if ref in frozen else replace(ref, sha256="") for ref in refs.values()),
+            rows=1,
+        )
+        self.updater = replace(self.stage, contributed=True, numeric_class=INT8_CLASS)
+        self.evaluation = replace(
+            self.stage, session=f"{SERVING}1", serving=True, trained=SESSION, window=2, time_to_live_s=60.0
+        )
+        self.contributor = m.Contribute(**common, updates=False, token="", frozen=frozen, numeric_class=INT8_CLASS)
+        self.base = m.ServeModel(
+            serving="base",
+            token="t",
+            definition=definition,
+            rewrites=("tied_head",),
+            session=SESSION,
+            states=frozen,
+            precision="int8",
+            time_to_live_s=600.0,
+            context=8192,
+        )
+        self.adapter = replace(self.base, serving="adapter", states=tuple(refs.values()))
+
+
+def refusal(lab, message):
+    """Delivers a ticket or the order for a replica, and returns why it is refused."""
+    lab.deliver(message)
+    for _ in lab.take(Persist):
+        lab.do(Persisted(key="fence.json"))
+    if isinstance(message, m.ServeModel):
+        return lab.heartbeat().servings[-1].reason
+    answers = [answer.reason for answer in lab.sent(m.TicketAnswer)]
+    return "".join(answers + [answer.refusal for answer in lab.sent(m.Contribution)])
+
+
+@pytest.mark.parametrize(
+    ("name", "gib", "order"),
+    [
+        ("SmolLM2-1.7B", 4, "base updater evaluation"),
+        ("SmolLM2-1.7B", 4, "updater base evaluation"),
+        ("SmolLM2-1.7B", 4, "base contributor"),
+        ("SmolLM2-1.7B", 6, "adapter updater evaluation"),
+        ("Qwen3-4B", 7, "updater evaluation"),
+    ],
+)
+def test_training_evaluation_and_serving_fit_a_laptop(name, gib, order):
+    lab, model = Lab(memory_bytes=gib * GIB).link(), Model(name)
+    assert [refusal(lab, getattr(model, work)) for work in order.split()] == [""] * len(order.split())
+    assert lab.machine._hosts.free_bytes() >= 0
+
+
+def test_an_adapter_release_has_a_packed_file_of_its_own():
+    lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
+    assert not refusal(lab, model.adapter)
+    assert "are free" in refusal(lab, model.updater)
+    assert not lab.take(StopServing), "a refused ticket leaves the replica alone"
+
+
+def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_the_pnode_does():
+    lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
+    assert not refusal(lab, model.base)
+    lab.do(Served(serving="base", state="ready"))
+    (before,) = lab.take(Serve)
+
+    def offered(session, reserved):
+        heartbeat = lab.heartbeat()
+        capabilities = lab.machine._hosts._capabilities
+        node = Node(descriptor=None, capabilities=capabilities, pulse=None, reserved=reserved, packed=heartbeat.packed)
+        node.servings, node.foreign_bytes = heartbeat.servings, heartbeat.servings[0].reserved_bytes
+        return Roster.__new__(Roster).free_bytes(node, session, model.network)
+
+    room = offered(SESSION, {})
+    assert not refusal(lab, model.updater)
+    reserved = lab.heartbeat().progress[0].reserved_bytes
+    assert reserved < room == offered(SESSION, {SESSION: reserved})
+    assert offered(None, {SESSION: reserved}) == room - reserved + packed_bytes(model.network)
+    assert (len(lab.take(StopServing)), lab.heartbeat().servings[0].state) == (1, "loading")
+    lab.do(Served(serving="base", state="ended"))
+    (after,) = lab.take(Serve)
+    assert after.cache_bytes < before.cache_bytes
+    assert after.context >= 1024
+    lab.do(Served(serving="base", state="ready"))
+    assert lab.heartbeat().servings[0].state == "ready"
+
+
+def downloaded(lab):
+    """Completes the downloads into the weight cache."""
+    assert not lab.take(Download), "no frozen object is read into memory"
+    for each in lab.take(Obtain):
+        assert each.cached
+        lab.do(Kept(id=each.id, sha256=each.sha256, size_bytes=1, path=f"cache/{each.sha256}"))
+
+
+def test_a_stage_maps_its_base_and_a_later_replica_takes_back_the_memory_for_activations():
+    lab, model = Lab(memory_bytes=2 * GIB).link(), Model("tiny")
+    lab.accept(replace(model.stage, window=2))
+
+    def forward(microbatch):
+        (cost,) = model.network.definition.costs
+        rows = m.RowsRef(dataset="d", split="train", context=0, rows=(0,), columns=("tokens",), token="")
+        lab.deliver(
+            m.OpenMicrobatch(
+                **{name: getattr(model.stage, name) for name in ("session", "epoch", "instance")},
+                step=1,
+                microbatch=microbatch,
+                rows=(replace(rows, columns=("tokens", cost.target)),),
+                valid_targets=(m.CostTargets(vnode=cost.node_id, count=8),),
+            )
+        )
+        downloaded(lab)
+        return lab.work(columns=2)
+
+    done = forward(0)
+    loads = {task.vnode: task for task in done if isinstance(task, tasks.Load) and task.files}
+    assert loads.keys() == model.network.frozen
+    assert {load.files for load in loads.values()} == {next(iter(loads.values())).files}
+    assert dict(next(iter(loads.values())).files) == {ref.vnode: f"cache/{ref.sha256}" for ref in model.base.states}
+    free = lab.heartbeat().memory_free_bytes
+    (first,) = (task for task in done if isinstance(task, tasks.Forward))
+    assert first.spare_bytes == (free - LIMITS.pnode_overhead_bytes) // 2
+    assert not refusal(lab, model.base)
+    (second,) = (task for task in forward(1) if isinstance(task, tasks.Forward))
+    assert (
+        second.spare_bytes == (lab.heartbeat().memory_free_bytes - LIMITS.pnode_overhead_bytes) // 2 < first.spare_bytes
+    )
+
+
+def test_packing_is_no_hang_although_other_loads_took_no_time():
+    lab, model = Lab().link(), Model("tiny")
+    lab.accept(model.stage)
+    lab.machine._hosts[SESSION].loading.begin()
+    lab.wait(1)
+    lab.work()
+    downloaded(lab)
+    for _ in range(90):
+        lab.wait(1)
+        lab.do(WorkerActive())
+    assert lab.heartbeat().progress[0].task_age_s < LIMITS.task_age_floor_s
+
+
+def test_after_a_failed_known_answer_the_pnode_says_so_and_refuses_such_sessions():
+    lab, model = Lab().link(), Model("tiny")
+    lab.accept(model.updater)
+    downloaded(lab)
+    (opening,) = lab.take(Compute)
+    assert opening.worker == INT8_WORKER
+    lab.do(ComputeFailed(task=opening.task, reason=f"{NO_KERNELS}: another digest"))
+    assert [event.kind for event in lab.take(Emit)] == ["joined", "int8_withdrawn"]
+    lab.do(Computed(task=lab.take(Compute)[0].task, result=None))
+    assert NO_KERNELS in refusal(lab, replace(model.updater, instance=Instance(3)))
+
+
+def test_a_group_uses_the_machines_that_compute_the_session_s_bits():
+    own = m.Capabilities(
+        cores=4, memory_bytes=GIB, architecture="", numeric_class="", class_facts=(), gflops=1.0, threads=4
+    )
+    group, machine = MachineGroup(own), Member(address="", memory_bytes=2 * GIB, threads=4, gflops=1.0)
+    group.members = replace(machine, address="arm", same_class=False), replace(machine, address="old", int8_base=False)
+    network = Model("SmolLM2-1.7B").network
+    cut = group.cut(network, RECIPE, 2 * GIB, updates=False)
+    assert ([share.address for share in cut.shares], [share.threads for share in cut.shares]) == (["", "arm"], [4, 4])
+    assert 1 <= cut.window <= 3
+    cut = group.cut(replace(Model("tiny").network, int8_base=False), RECIPE, GIB, updates=False)
+    assert "arm" not in [share.address for share in cut.shares]
