@@ -71,7 +71,8 @@ def fixed_base(network: Network) -> Mapping[VNodeId, bytes]:
 
     def weight(vnode: VNodeId, name: str, shape: tuple[int, ...]) -> Array:
         bound, mean = (2.0 / math.sqrt(shape[-1]), 0.0) if len(shape) > 1 else (0.5, float("bias" not in name))
-        return philox.uniform(seed=0, vnode=vnode, parameter=name, shape=shape, bound=bound) + np.float32(mean)
+        values: Array = philox.uniform(seed=0, vnode=vnode, parameter=name, shape=shape, bound=bound) + mean
+        return values
 
     return {
         vnode: StateObject({f"param.{spec.name}": weight(vnode, spec.name, spec.shape) for spec in info.parameters})[:]
