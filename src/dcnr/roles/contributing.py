@@ -19,7 +19,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 1:
+if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 2:
     os.execv(sys.executable, sys.orig_argv)
 
 from dcnr.config import LIMITS
