@@ -155,18 +155,6 @@ def test_gradients_that_are_not_finite_are_reported():
     assert not worker.compute(1, 0).finite
 
 
-def test_the_time_of_a_microbatch_leaves_out_its_wait_for_the_threads(monkeypatch):
-    worker, forward, clock = Worker(Session(MODEL), ENGINES), engine.KernelProgram.forward, [0.0]
-
-    def slow(*given, **named):
-        clock[0] += 7.0
-        return replace(forward(*given, **named), waited_s=4.0)
-
-    monkeypatch.setattr(engine.KernelProgram, "forward", slow)
-    monkeypatch.setattr("time.perf_counter", lambda: clock[0])
-    assert worker.compute(1, 0).seconds == 3.0
-
-
 def test_without_an_engine_nothing_is_computed():
     session, table = Session(MODEL), CountedTable(TorchBackend())
     with pytest.raises(ComputeError, match="no kernels for LoRA on an int8 base"):

@@ -25,8 +25,6 @@ class SegmentOutputs:
     saved: Any
     """What the backward pass needs, such as the autograd graph; ``None`` = there is no backward pass."""
     squares: tuple[tuple[str, float], ...]
-    waited_s: float = 0.0
-    """Time during which the pass waited for another microbatch, which had all threads."""
 
 
 class Program(Protocol):

@@ -90,7 +90,6 @@ class _Program:
             correct=tuple(done.correct),
             squares=tuple(done.squares),
             saved=None if done.saved is None else (program, done.saved),
-            waited_s=done.waited_s,
         )
 
     def backward(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -56,8 +55,6 @@ class Forwarded:
     squares: tuple[tuple[str, float], ...]
     saved: OpenMicrobatch | Gradients | None
     """The argument of the backward pass. A segment that waits for no gradients has run it already, which frees the activations."""
-    waited_s: float
-    """Time during which other microbatches had the workspace."""
 
 
 class KernelProgram:
@@ -90,11 +87,11 @@ class KernelProgram:
         A mapping in ``adapters`` must not change: new weights come in a new one. ``spare_bytes``: the memory in which activations may be
         kept instead of being recomputed. ``check`` is called between kernel groups, and may raise to abort the pass.
         """
-        segment, asked = self._segment, time.perf_counter()
+        segment = self._segment
         entering, columns = inputs[: len(segment.in_edges)], inputs[len(segment.in_edges) :]
         tokens, targets = columns[0] if segment.inputs else None, columns[-1] if segment.costs else None
         with self._computing():
-            waited_s, present = time.perf_counter() - asked, self._present(entering, tokens, targets)
+            present = self._present(entering, tokens, targets)
             microbatch = Microbatch(lengths=present.sum(axis=1).tolist(), seed=seed, step=step, first_row=first_row)
             count, backward = sum(microbatch.lengths), training and segment.backward
             planner = self._planner(len(present), training)
@@ -124,7 +121,6 @@ class KernelProgram:
             correct=tuple(correct for _, correct in scores),
             squares=tuple(microbatch.squares.items()),
             saved=saved,
-            waited_s=waited_s,
         )
 
     def backward(

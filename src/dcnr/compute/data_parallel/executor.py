@@ -277,8 +277,6 @@ class _OpenModel:
         passed = self.whole.forward_by(forward, columns, task.valid_targets)
         self.whole.backward_by(backward)
         seconds = time.perf_counter() - begun
-        if not self._remotes:  # A group's time is that of a whole window of microbatches, and so includes their waits.
-            seconds -= self._partitions[HERE].steps[task.step].waited_s[run]
         return t.MicrobatchDone(losses=passed.losses, squares=passed.squares, finite=finite, seconds=seconds)
 
     def _end(self, step: int) -> None:

@@ -41,8 +41,6 @@ class StepTensors:
     runs: dict[int, _Sums] = field(default_factory=dict)
     """Quantized gradients not yet added to the step's sum, by id of the attempt at a microbatch. Complete ones use the smallest dtype."""
     sum: _Sums = field(default_factory=dict)
-    waited_s: dict[int, float] = field(default_factory=dict)
-    """Time for which the newest forward pass of each attempt waited for the threads."""
 
     def expect_needed(self) -> None:
         """Raises ``ComputeError`` to abort a microbatch that nobody needs, because others have completed the step."""
@@ -151,7 +149,6 @@ class ModelPartition:
             )
         if done.saved is not None:
             open_step.graphs[run, segment] = done.saved
-        open_step.waited_s[run] = done.waited_s
         return done.outputs, done.losses, done.squares
 
     def backward(
