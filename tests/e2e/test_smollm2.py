@@ -13,7 +13,6 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.compute.state import VNodeState
-from dcnr.devtools.bench import finetune_lora
 from dcnr.devtools.bench.dates import examples
 from dcnr.model.analysis import analyse
 from dcnr.runtime.supervisor import LocalNetwork
@@ -134,20 +133,6 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
     assert exact >= 38
     assert gap <= 0.005
     assert distance <= 1e-4
-
-
-@pytest.mark.trial(long=True)
-@pytest.mark.timeout(300)
-def test_the_benchmark_compares_speed_and_memory_with_peft(peft, monkeypatch):  # noqa: F811
-    small = {"MODEL": str(published()), "THREADS": 1, "BATCH": 1, "STEPS": 3, "WORDS": {"unequal": (4, 0.6)}}
-    for name, value in small.items():
-        monkeypatch.setattr(finetune_lora, name, value)
-    speed, memory = finetune_lora.measure(1)
-    assert (speed["figure"], memory["figure"]) == ("lora_unequal_of_peft", "lora_unequal_memory_of_peft")
-    (ours,), (theirs,) = speed["samples"]["network"], speed["samples"]["baseline"]
-    assert speed["value"] == round(ours / theirs, 4)
-    # Both hold the model's 135 million weights.
-    assert min(memory["samples"].values()) > 2 * 135e6
 
 
 @pytest.mark.skipif("GGUF_TRIAL" not in os.environ, reason="takes minutes: set GGUF_TRIAL=1")

@@ -60,7 +60,7 @@ def bench(
         ),
     ] = None,
     steps: Annotated[
-        int | None, typer.Option(min=2, help="For gradients: number of steps of each training. Default: 100.")
+        int | None, typer.Option(min=2, help="For gradients and finetune --lora: number of steps of each training.")
     ] = None,
     rate: Annotated[
         str | None,
@@ -77,9 +77,17 @@ def bench(
         str | None,
         typer.Option(
             metavar="PART",
-            help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b.",
+            help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b. For finetune --lora: some of equal, "
+            "unequal, checkpointing, float32 and quality, separated by commas.",
         ),
     ] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(
+            metavar="OWNER/NAME|DIR", help="For finetune --lora: a chat model. Default: SmolLM2-135M-Instruct."
+        ),
+    ] = None,
+    seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
     pnodes: Annotated[
         int | None,
         typer.Option(
@@ -94,18 +102,20 @@ def bench(
     if name not in BENCHMARKS:
         raise UsageError(f"unknown benchmark {name!r}: {', '.join(BENCHMARKS)}")
     options = {
-        "full": ("recovery", full or None),
-        "store": ("recovery", store),
-        "steps": ("gradients", steps),
-        "rate": ("link", rate),
-        "requests": ("serve", requests),
-        "only": ("serve", only),
-        "pnodes": ("scale", pnodes),
+        "full": (["recovery"], full or None),
+        "store": (["recovery"], store),
+        "steps": (["gradients", "finetune --lora"], steps),
+        "rate": (["link"], rate),
+        "requests": (["serve"], requests),
+        "only": (["serve", "finetune --lora"], only),
+        "model": (["finetune --lora"], model),
+        "seed": (["finetune --lora"], seed),
+        "pnodes": (["scale"], pnodes),
     }
     chosen = {option: value for option, (_, value) in options.items() if value is not None}
     for option in chosen:
-        if name != options[option][0]:
-            raise UsageError(f"--{option} applies to the benchmark {options[option][0]}, not to {name}")
+        if {name, name + " --lora" * lora}.isdisjoint(options[option][0]):
+            raise UsageError(f"--{option} applies to the benchmark {' or '.join(options[option][0])}, not to {name}")
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.

@@ -1,129 +1,181 @@
-"""``dcnr bench finetune --lora``: one PNode trains LoRA adapters of a chat model, compared with ``peft`` and ``transformers``.
+"""``dcnr bench finetune --lora``: one PNode trains LoRA adapters of a chat model, compared with ``peft`` in float32.
 
-Both get the same threads and the same batches, compute in float32, and train rank 8 on all linear layers with the loss on answers only.
-``peft`` pads a batch to its longest example, as its data collators do by default. They alternate, and the first step of a round is ignored.
-Speed counts the examples' own tokens.
+Both get the same threads and the same batches, and train rank 8 on all linear layers with the loss on answers only. They alternate, and
+each round begins with a step of short examples, which is ignored. Speed counts the examples' own tokens, without padding.
 """
 
 from __future__ import annotations
 
-import importlib
+import math
 import random
-import time
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
 from pathlib import Path
+from statistics import NormalDist, fmean, median
 from typing import Any
 
-import psutil
-
 from dcnr.client.blocking import Client
+from dcnr.client.defaults import DataSize, batches
+from dcnr.client.train_options import TrainOptions
+from dcnr.config import LIMITS
+from dcnr.devtools.bench import finetune_quality
+from dcnr.devtools.bench.finetune_peft import baseline
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress, require, steps_done
-from dcnr.devtools.bench.processes import peak_bytes, prepare_baseline, replies
+from dcnr.devtools.bench.kernel_peak import peak_macs
+from dcnr.devtools.bench.processes import JsonChild, tree_peak_bytes
+from dcnr.errors import UsageError
 from dcnr.huggingface import hub, read_pretrained
-from dcnr.model.lora import LoRA
+from dcnr.ids import PeerId
+from dcnr.model.lora import FLOAT32, INT8, LoRA
+from dcnr.model.network import Network
+from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.orchestrator.placement.search import updating_bytes
+from dcnr.planning.inputs import planned_data, planned_model
+from dcnr.planning.session import session_forecast
+from dcnr.planning.training import Plan, plan_training
+from dcnr.roles.capabilities import default_memory_bytes
+from dcnr.roles.client import connect
+from dcnr.roles.serving import chosen_target
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.session.chat import Example
 from dcnr.session.rows import dataset_row
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Case:
+    """One comparison. ``sigma``: that of the examples' log-normal lengths. ``goal``: the least speed relative to ``peft``."""
+
+    goal: float
+    sigma: float = 0.0
+    checkpointing: bool = False
+    base_precision: str = INT8
+
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 THREADS = 2
 BATCH = 8
 STEPS = 5
-WORDS = {"unequal": (100, 0.6), "equal": (100, 0.0)}
-"""Median and sigma of the log-normal number of words in an example, half of which are its answer. The template adds some 30 tokens."""
-WORDS_MOST = 400
-GOALS = {"unequal": 1.2, "equal": 1.0}
+WORDS = 100
+"""Median number of words in an example, half of which are its answer. The template adds some 30 tokens."""
+CASES = {
+    "equal": Case(goal=1.6),
+    "unequal": Case(goal=2.5, sigma=0.6),
+    "checkpointing": Case(goal=1.9, checkpointing=True),
+    "float32": Case(goal=1.2, sigma=0.6, base_precision=FLOAT32),
+}
+QUALITY = "quality"
 _VOCABULARY = ("the", "of", "and", "to", "in", "is", "that", "for", "it", "with")
 Chat = list[dict[str, str]]
 
 
-def measure(rounds: int) -> Iterator[Figure]:
-    """Yield DCNR's speed and peak memory relative to ``peft``, for both kinds of lengths. Raises :class:`Unavailable` without ``peft``."""
+def measure(rounds: int, model: str = MODEL, only: str = "", steps: int = 0, seed: int = 0) -> Iterator[Figure]:
+    """Yields the figures of the comma-separated cases ``only``, by default of all :data:`CASES`. The rounds have the seeds from ``seed``
+    on. Raises :class:`Unavailable` without ``peft``."""
+    names, seeds = only.split(",") if only else list(CASES), range(seed, seed + rounds)
+    if not {*CASES, QUALITY}.issuperset(names):
+        raise UsageError(f"--only must be some of {', '.join(CASES)}, {QUALITY}, found {only!r}")
     require("peft")
-    where = hub.located(MODEL, "")
+    where = hub.located(model, "")
     folder = where if isinstance(where, Path) else hub.download(hub.find(*where), None)
-    for lengths in WORDS:
-        # The default leaves microbatches for further machines. Equal lengths can also be grouped into one microbatch per thread.
-        variants = {"": None} | ({} if WORDS[lengths][1] else {"_grouped": THREADS})
-        speeds: dict[str, list[float]] = {name: [] for name in ("baseline", *variants)}
-        with Testbed() as bed:
-            plain, local = bed.child(baseline, folder, threads=THREADS), bed.network(1, THREADS)
-            net = bed.client(local)
+    with Testbed() as bed:
+        peft, home = bed.child(baseline, folder, threads=THREADS), bed.folder / "network"
+        with LocalNetwork(home, 0) as local, connect(local.address) as net:
             net.add_release(read_pretrained(folder), "base")
-            peaks = {"network": 0, "baseline": 0}
-            for seed in progress(rounds, f"{lengths} lengths, round {{}}"):
-                chats = _chats(*WORDS[lengths], seed)
-                shuffled = [chats[dataset_row(position, len(chats), 0)] for position in range(len(chats))]
-                tokens, seconds, peaks["baseline"] = plain.ask(batch=BATCH, chats=shuffled)
-                speeds["baseline"].append(tokens / seconds)
-                for variant, microbatches in variants.items():
-                    seconds, peak = _train(net, local, chats, microbatches)
-                    speeds[variant].append(tokens / seconds)
-                    peaks["network"] = max(peaks["network"], peak)
-        against = f"peft in one process of {THREADS} threads, the same batches of {BATCH} examples of {lengths} lengths"
-        for variant in variants:
-            samples = {"network": speeds[variant], "baseline": speeds["baseline"]}
-            name, value = f"lora_{lengths}{variant}_of_peft", paired_ratio(*samples.values())
-            yield figure(name, value, "ratio", against, samples, at_least=GOALS[lengths])
-        memory = peaks["network"] / peaks["baseline"]
-        yield figure(f"lora_{lengths}_memory_of_peft", memory, "ratio", against, peaks, at_most=1.0)
+        for name in names:
+            if name == QUALITY:
+                yield from finetune_quality.measure(home, peft, THREADS, seeds, steps or finetune_quality.STEPS)
+            else:
+                yield from _compare(name, home, peft, seeds, steps or STEPS)
 
 
-def _chats(words: int, sigma: float, seed: int) -> list[Chat]:
-    draw = random.Random(seed)
-    halves = [min(round(words * draw.lognormvariate(0, sigma)), WORDS_MOST) // 2 + 1 for _ in range(STEPS * BATCH)]
+def _compare(name: str, home: Path, peft: JsonChild, seeds: range, steps: int) -> Iterator[Figure]:
+    """Yields the speed relative to ``peft``, the PNode's peak memory relative to the plan's, and the share of the kernels' peak speed."""
+    case = CASES[name]
+    speeds: dict[str, list[float]] = {"network": [], "baseline": []}
+    peak, macs_per_s = 0, []
+    for number in progress(len(seeds), f"{name}, round {{}}"):
+        plan, trained, seconds, used = _train(case, home, _chats(case, steps, seeds[number]))
+        sent = [[(one.tokens, one.mask) for one in batch] for batch in trained]
+        theirs = peft.ask(batches=sent, rates=[plan.recipe.optimizer.lr] * steps, checkpointing=case.checkpointing)
+        measured = [one for batch in trained[1:] for one in batch]
+        tokens = sum(one.length for one in measured)
+        speeds["network"].append(tokens / seconds)
+        speeds["baseline"].append(tokens / (theirs["times"][-1] - theirs["times"][0]))
+        macs_per_s.append(_frozen_macs(plan.problem.network, measured) / seconds)
+        peak = max(peak, used)
+    kernels = chosen_target()
+    against = f"peft in float32 with {THREADS} threads and {theirs['rows']} of {BATCH} examples per microbatch; {kernels} kernels"
+    yield figure(f"lora_{name}_of_peft", paired_ratio(*speeds.values()), "ratio", against, speeds, at_least=case.goal)
+    planned = session_forecast(plan)["pnodes"][0]["memory_bytes"] + LIMITS.pnode_overhead_bytes
+    peaks = {"network": peak, "plan": planned, "baseline": theirs["peak_bytes"]}
+    yield figure(f"lora_{name}_memory_of_plan", peak / planned, "ratio", "dcnr plan, with a PNode's own memory", peaks)
+    if case.base_precision == INT8:
+        most = peak_macs(THREADS, kernels)
+        against = (
+            f"{most:.3g} multiplications per second; those of the frozen weights count, but not their recomputation"
+        )
+        yield figure(f"lora_{name}_of_peak", median(macs_per_s) / most, "ratio", against, macs_per_s)
+
+
+def _chats(case: Case, steps: int, seed: int) -> list[Chat]:
+    """Returns conversations in the order in which they are trained. Every measured batch has the typical lengths of a random sample."""
+    draw, words = random.Random(seed), [0] * BATCH
+    quantiles = (NormalDist().inv_cdf((rank + 0.625) / (BATCH + 0.25)) for rank in range(BATCH))  # Blom, 1958
+    lengths = [round(WORDS * math.exp(case.sigma * quantile)) for quantile in quantiles]
+    for _ in range(steps - 1):
+        words += draw.sample(lengths, BATCH)
     return [
-        [{"role": role, "content": " ".join(draw.choices(_VOCABULARY, k=half))} for role in ("user", "assistant")]
-        for half in halves
+        [{"role": role, "content": " ".join(draw.choices(_VOCABULARY, k=n // 2 + 1))} for role in ("user", "assistant")]
+        for n in words
     ]
 
 
-def _train(net: Client, local: LocalNetwork, chats: list[Chat], microbatches: int | None) -> tuple[float, int]:
-    """Returns the seconds of all steps but the first, and the sum of the peak memory of the orchestrator, the PNode and their children."""
-    dataset = net.add_data([{"messages": chat} for chat in chats], like="base", split=0.0)
-    run = net.train(
-        "base", dataset, lora=LoRA(), steps=STEPS, batch_size=BATCH, microbatches=microbatches, told=lambda _: None
+def _train(case: Case, home: Path, chats: list[Chat]) -> tuple[Plan, list[list[Example]], float, int]:
+    """Trains on a new PNode. Returns the plan, the batches, the seconds of all steps but the first, and the PNode's peak memory."""
+    steps, rows = len(chats) // BATCH, [dataset_row(position, len(chats), 0) for position in range(len(chats))]
+    records = [{"messages": chats[rows.index(row)]} for row in range(len(chats))]
+    with LocalNetwork(home, 0) as local, connect(local.address) as net:
+        dataset, stored = net.add_data(records, like="base", split=0.0), list(net.chat_examples(records, "base"))
+        lengths = [stored[row].length for row in rows[BATCH:]]
+        size = DataSize(train=len(rows), validation=0, mean_tokens=fmean(lengths), chat=True, longest=max(lengths))
+        chosen: dict[str, Any] = {
+            "lora": LoRA(base_precision=case.base_precision),
+            "steps": steps + 1,  # The worker process ends with the session, and its memory is read before.
+            "batch_size": BATCH,
+            "microbatches": batches(BATCH, None, size, lora=True, int8_base=case.base_precision == INT8)[1],
+        }
+        plan = _plan(net, TrainOptions("base", dataset, **chosen), checkpointing=case.checkpointing)
+    memory_bytes = plan.problem.candidates[0].memory_bytes
+    with LocalNetwork(home, 1, THREADS, memory_bytes=memory_bytes) as local, connect(local.address) as net:
+        run = net.train("base", dataset, told=lambda _: None, **chosen)
+        times = [now for _, now in islice(steps_done(run), steps)]
+        peak = tree_peak_bytes(local.pnodes[0].pid)
+        run.stop()
+        run.delete()
+    trained = [[stored[row] for row in rows[first : first + BATCH]] for first in range(0, len(rows), BATCH)]
+    return plan, trained, times[-1] - times[0], peak
+
+
+def _plan(net: Client, options: TrainOptions, *, checkpointing: bool) -> Plan:
+    """Plans for one PNode with the default memory, or for ``checkpointing`` with none to spare. Its speed does not matter."""
+    model = planned_model("base", lambda: net, offline=False)
+    data = planned_data(model, options, lambda: net)
+    pnode = Candidate(
+        peer=PeerId("one"),
+        numeric_class="any",
+        contributing_class="any",
+        gflops=1.0,
+        threads=THREADS,
+        memory_bytes=default_memory_bytes(),
     )
-    times, peak = [], 0
-    for event, now in steps_done(run):
-        times.append(now)
-        if event.step == STEPS - 1:  # The worker process ends with the session.
-            parents = [psutil.Process(one.pid) for one in local.children]
-            peak = sum(peak_bytes(one.pid) for parent in parents for one in (parent, *parent.children(recursive=True)))
-    run.delete()
-    return times[-1] - times[0], peak
+    plan = plan_training(model, data, options, [pnode])
+    least = updating_bytes(plan.problem, tuple(plan.problem.network.vnodes))
+    return plan_training(model, data, options, [replace(pnode, memory_bytes=least)]) if checkpointing else plan
 
 
-def baseline(folder: str) -> Iterator[tuple[int, float, int]]:
-    """In a child process: train with ``peft``, and reply to each request with the tokens and seconds of its steps, and the peak memory."""
-    prepare_baseline()
-    import torch
-
-    # Their functions have no types.
-    transformers: Any = importlib.import_module("transformers")
-    peft: Any = importlib.import_module("peft")
-    transformers.logging.set_verbosity_error()
-    transformers.logging.disable_progress_bar()
-    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-    base = transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
-    model = peft.get_peft_model(base, peft.LoraConfig(r=8, lora_alpha=16, target_modules="all-linear")).train()
-    trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
-    optimizer = torch.optim.AdamW(trained, lr=1e-3, fused=True)
-    collate = transformers.DataCollatorForSeq2Seq(tokenizer)
-
-    def example(chat: Chat) -> dict[str, list[int]]:
-        prompt = tokenizer.apply_chat_template(chat[:-1], add_generation_prompt=True)["input_ids"]
-        answer = [*tokenizer.encode(chat[-1]["content"], add_special_tokens=False), tokenizer.eos_token_id]
-        return {"input_ids": prompt + answer, "labels": [IGNORED_TARGET] * len(prompt) + answer}
-
-    def train(batch: int, chats: list[Chat]) -> tuple[int, float, int]:
-        examples, times = list(map(example, chats)), []
-        for first in range(0, len(examples), batch):
-            model(**collate(examples[first : first + batch]), use_cache=False).loss.backward()
-            torch.nn.utils.clip_grad_norm_(trained, 1.0)
-            optimizer.step()
-            optimizer.zero_grad()
-            times.append(time.perf_counter())
-        return sum(len(one["input_ids"]) for one in examples[batch:]), times[-1] - times[0], peak_bytes()
-
-    return replies(train)
+def _frozen_macs(adapted: Network, examples: list[Example]) -> int:
+    """Returns the multiplications by frozen weights in a forward and a backward pass. The output head only computes trained positions."""
+    layers = sum(part.rows * part.columns for adapter in adapted.adapters.values() for part in adapter.parts)
+    head = next(info.parameters[0].elements for info in adapted.vnodes.values() if info.node.type == "embedder")
+    return 2 * sum(layers * one.length + head * sum(one.mask) for one in examples)

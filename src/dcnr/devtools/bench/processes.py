@@ -13,6 +13,7 @@ import resource
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -132,6 +133,16 @@ def peak_bytes(pid: int | str = "self") -> int:
     # On Linux, getrusage() includes the process that started this one.
     (line,) = (line for line in status.read_text().splitlines() if line.startswith("VmHWM:"))
     return int(line.split()[1]) * 1024
+
+
+def tree_peak_bytes(pid: int) -> int:
+    """Return the sum of the peak memory of a process and its descendants. A file that several of them map counts once. Only on Linux."""
+    total, mapped = 0, defaultdict(list)
+    for process in (parent := psutil.Process(pid), *parent.children(recursive=True)):
+        total += peak_bytes(process.pid)
+        for part in process.memory_maps():
+            mapped[part.path].append(part.rss - part.anonymous)
+    return total - sum(sum(sizes) - max(sizes) for sizes in mapped.values())
 
 
 def loopback() -> str:
