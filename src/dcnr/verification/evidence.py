@@ -11,6 +11,7 @@ from dcnr.model.graph import from_canonical_json
 from dcnr.roles.capabilities import SERVING_THREADS
 from dcnr.roles.compute_child import run_child
 from dcnr.roles.serving import threads_for
+from dcnr.session.record import Record
 from dcnr.trust.evidence import AnyEvidence
 from dcnr.trust.receipts import StoredStateClaim
 from dcnr.trust.responses import WrongResponse
@@ -34,11 +35,13 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
         )
     if not complete:
         return _not_compared("it contains only what was signed, not the data from which the step can be computed again")
-    threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
+    threads, portable = 1 if isinstance(evidence, WrongSum) else evidence.threads, evidence.portable
+    if Record.from_bytes(evidence.record).recipe.int8_base:  # The PNode's torch had no part in it.
+        threads, portable = 1, False
     try:
-        report = _recomputed(path, threads, evidence.portable)
+        report = _recomputed(path, threads, portable)
     except ComputeError:
-        if not (evidence.portable and isinstance(evidence, WrongSum)):
+        if not (portable and isinstance(evidence, WrongSum)):
             raise
         report = _recomputed(path, threads, False)  # This machine may lack the portable kernels.
     numeric_class = evidence.claim.numeric_class

@@ -15,7 +15,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dcnr.compute.environment import adopt_class
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
@@ -38,6 +37,7 @@ from dcnr.trust.receipts import StepReceipt
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
 from dcnr.verification.evidence_sum import recompute_sum
+from dcnr.verification.kernels import adopt, all_cores
 
 NOBODY = PeerId("")
 
@@ -56,7 +56,7 @@ class Rerun:
         self._microbatches, self._rows_each = record.recipe.microbatches, record.recipe.rows
         self._microbatch = 0
         self._table = CountedTable(TorchBackend())
-        self._executor = TorchExecutor(self._table)
+        self._executor = TorchExecutor(self._table, all_cores())
         self._out: list[Effect] = []
         self._computed: StepReceipt | None = None
         self._host = PipelineHost(
@@ -190,9 +190,13 @@ def differences(claimed: StepReceipt, computed: StepReceipt, network: Network) -
     return wrong
 
 
-def recompute_step(evidence: Evidence, objects: Mapping[Sha256, bytes]) -> dict[str, object]:
+def recompute_step(
+    evidence: Evidence, objects: Mapping[Sha256, bytes], threads: int, portable: bool
+) -> dict[str, object]:
     """Recomputes a pipeline stage's step. Returns this machine's numeric class and, if it is the PNode's, the differences."""
-    numeric_class = adopt_class(evidence.claim.numeric_class, evidence.threads, evidence.portable)
+    numeric_class = adopt(
+        evidence.claim.numeric_class, threads, portable, int8_base=evidence.trained().recipe.int8_base
+    )
     if numeric_class != evidence.claim.numeric_class:
         return {"numeric_class": numeric_class}
     rerun = Rerun(evidence, objects)
@@ -263,7 +267,7 @@ def main() -> Iterator[dict[str, object]]:
     elif isinstance(evidence, WrongSum):
         yield recompute_sum(evidence, objects, portable)
     else:
-        yield recompute_step(evidence, objects)
+        yield recompute_step(evidence, objects, threads, portable)
 
 
 if __name__ == "__main__":

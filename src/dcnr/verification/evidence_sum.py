@@ -6,7 +6,6 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 
-from dcnr.compute import environment
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import TensorRef
@@ -20,6 +19,7 @@ from dcnr.runtime.tensors import CountedTable
 from dcnr.session.record import Record
 from dcnr.trust.sums import GPU_CLASS, WrongSum, signable
 from dcnr.trust.tolerance import may_be_rounding
+from dcnr.verification.kernels import adopt, all_cores
 
 
 class _Objects:
@@ -45,14 +45,14 @@ def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable:
     """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences; otherwise,
     for a mixed session, the distance as a multiple of the tolerance. Raises :class:`ComputeError` if the evidence does not suffice."""
     claimed, record = evidence.claim, Record.from_bytes(evidence.record)
-    numeric_class = environment.adopt_class(claimed.numeric_class, 1, portable)
+    numeric_class = adopt(claimed.numeric_class, 1, portable, int8_base=record.recipe.int8_base)
     if numeric_class != claimed.numeric_class and not record.recipe.mixed:
         return {"numeric_class": numeric_class}
     from dcnr.compute.backend import TorchBackend
     from dcnr.compute.data_parallel.executor import ModelExecutor
 
     table = CountedTable(TorchBackend())
-    run = ModelExecutor(table, _Objects(objects)).execute
+    run = ModelExecutor(table, _Objects(objects), engines=all_cores()).execute
     opened: tasks.Opened = run(
         tasks.Open(
             session=claimed.session,

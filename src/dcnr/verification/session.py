@@ -89,7 +89,7 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
 def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, bool]:
     """Returns the worker threads of a numeric class, and whether the class is portable. If no machine of the class is connected: one thread
     (a PNode's default) and the session's own setting."""
-    if record.recipe.mixed:
+    if record.recipe.mixed or record.recipe.int8_base:
         return 1, False
     for offered in (node.capabilities for node in net.nodes()):
         if numeric_class in (offered.numeric_class, *offered_classes(offered)):

@@ -16,11 +16,11 @@ from typing import Any
 import numpy as np
 
 from dcnr.client.blocking import Client
-from dcnr.compute.environment import adopt_class
 from dcnr.errors import Refused
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
 from dcnr.roles.child import json_lines
@@ -28,6 +28,7 @@ from dcnr.roles.client import connect
 from dcnr.session.record import Record
 from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.recomputation import state_file
+from dcnr.verification.kernels import adopt, all_cores
 
 
 class NetworkRows:
@@ -81,7 +82,8 @@ def main() -> Iterator[dict[str, Any]]:
     folder, portable = Path(sys.argv[1]), sys.argv[2] == "1"
     node_packages.install()
     request = json.loads((folder / "request.json").read_text())
-    numeric_class = adopt_class(request["numeric_class"], request["threads"], portable)
+    asked = request["numeric_class"]
+    numeric_class = adopt(asked, request["threads"], portable, int8_base=asked == INT8_CLASS)
     from dcnr.compute.portable import is_supported
     from dcnr.oracle import Trainer
 
@@ -92,7 +94,7 @@ def main() -> Iterator[dict[str, Any]]:
     columns = list(record.computed(analyse(definition)).column_specs())
     with connect(request["address"]) as net:
         rows = NetworkRows(net, request["session"], record, columns)
-        trainer = Trainer(definition, record.recipe, rows, rewrites=record.rewrites)
+        trainer = Trainer(definition, record.recipe, rows, rewrites=record.rewrites, engines=all_cores())
         frozen = {}
         if request["base_vnodes"]:
             vnodes = map(VNodeId, request["base_vnodes"])
