@@ -19,7 +19,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
 from dcnr.inference.validation import check as check_request
-from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Release, Send, TensorRef
+from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Kept, Obtain, Release, Send, TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import kv_capacity
@@ -52,7 +52,8 @@ class Rerun:
         record = evidence.trained()
         self._claim = claim = evidence.claim
         self._objects = objects
-        self.network = network = record.computed(analyse(from_canonical_json(evidence.definition)))
+        written = analyse(from_canonical_json(evidence.definition))
+        self.network = network = record.computed(written)
         self._microbatches, self._rows_each = record.recipe.microbatches, record.recipe.rows
         self._microbatch = 0
         self._table = CountedTable(TorchBackend())
@@ -80,6 +81,7 @@ class Rerun:
                 receipts=True,
             ),
             network=network,
+            written=written,
             recipe=record.recipe,
             me=claim.peer,
             incarnation=claim.incarnation,
@@ -91,14 +93,15 @@ class Rerun:
 
     def run(self) -> StepReceipt:
         """Recomputes the step, and returns the hashes and losses that a PNode signs. Raises :class:`ComputeError` for missing inputs."""
-        for microbatch in range(self._microbatches):
-            self._begin(microbatch)
-            while self._out or self._host.has_job():
-                effects, self._out[:] = list(self._out), []
-                for effect in effects:
-                    self._perform(effect)
-                if (job := self._host.next_job()) is not None:
-                    job.done(self._executor.execute(job.build()))
+        with tempfile.TemporaryDirectory(prefix="dcnr-weights-") as weight_cache:
+            for microbatch in range(self._microbatches):
+                self._begin(microbatch)
+                while self._out or self._host.has_job():
+                    effects, self._out[:] = list(self._out), []
+                    for effect in effects:
+                        self._perform(effect, Path(weight_cache))
+                    if (job := self._host.next_job()) is not None:
+                        job.done(self._executor.execute(job.build()))
         if self._computed is None:
             raise ComputeError("the step cannot be computed from this evidence: something that entered it is missing")
         return self._computed
@@ -125,9 +128,12 @@ class Rerun:
             )
             self._host.inputs.feed(m.Feed(**common, tensors=tensors, keeper=NOBODY, addresses=(), token=""))
 
-    def _perform(self, effect: Effect) -> None:
+    def _perform(self, effect: Effect, weight_cache: Path) -> None:
         host = self._host
         match effect:
+            case Obtain(id=id, sha256=sha256):
+                size_bytes = (weight_cache / sha256).write_bytes(self._objects[sha256])
+                host.loading.kept(Kept(id=id, sha256=sha256, size_bytes=size_bytes, path=str(weight_cache / sha256)))
             case Download(id=id, sha256=sha256):
                 host.loading.downloaded(id, self._table.put(self._objects[sha256]), False)
             case Fetch(id=id):
