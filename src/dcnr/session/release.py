@@ -312,6 +312,7 @@ class Releases:
 
     An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
     name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one). The ``add`` of an adapter also has ``base``.
+    One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
     """
 
     def __init__(self) -> None:
@@ -322,6 +323,8 @@ class Releases:
         self.deleted: set[str] = set()
         self.once_current: set[str] = set()
         """Ids of the releases that have been promoted at any time."""
+        self.pinned: set[str] = set()
+        """Ids of the releases that older versions refuse to delete."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -340,6 +343,8 @@ class Releases:
             value = json.loads(data)
             do, release, model = value["do"], value.get("release", ""), value.get("model", "")
             match do:
+                case "add" if value.get("pin"):
+                    self.pinned.add(value["base"])
                 case "add":
                     self.known.setdefault(release, float(value["unix_s"]))
                     self.deleted.discard(release)

@@ -93,6 +93,8 @@ class Creation:
         targets = await load_targets(effects, reading(network, recipe.columns), record)
         await self._check_room(network, run, record)
         await self._copy_source(record)
+        if recipe.int8_base and (release := release_in(record.init)):
+            await self._releases.pin(release)
 
         def late(reason: str) -> None:
             text = f"session {record.id} starts as soon as the store accepts its record: {reason}"
