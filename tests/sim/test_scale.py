@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dcnr.devtools.sim.bandwidth import Bandwidth
+from dcnr.devtools.sim.cost_model import CostModel, CostModelExecutor
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.devtools.sim.violation import Violation
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.owner import Owner
-from dcnr.orchestrator.placement.data_parallel import step_estimator
+from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
+from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
 
 PATIENCE_S = 600.0
@@ -104,3 +107,20 @@ def test_a_step_whose_sums_are_all_audited_takes_less_than_three_times_as_long()
     planned, found = step_estimator(chosen.problem(), 8).step(30), ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
     assert found.audits >= 12
     assert 1.5 * planned.step_s < sum(found.step_s) / 2 < 3 * planned.step_s
+
+
+def test_a_pnode_whose_gpu_has_computed_in_a_step_audits_with_the_bits_of_its_cpu() -> None:
+    chosen = with_lora(2, 4)
+    problem = chosen.problem()
+    costs = CostModel(problem.network, chosen.recipe, costs_of(problem))
+
+    def last_sum(*gpu_seconds: float) -> t.Sliced:
+        process = SimpleNamespace(name="pnode", capabilities=chosen.capabilities("pnode", 0), snapshots={})
+        executor = CostModelExecutor(process, costs)
+        for microbatch, gpu_s in enumerate(gpu_seconds):
+            executor.execute(t.Microbatch(step=0, microbatch=microbatch, columns=(), valid_targets=()), gpu_s)
+            executor.execute(t.Credit(step=0, microbatches=(microbatch,), dropped=()))
+            written = executor.execute(t.WriteSum(step=0, slices=1))
+        return written
+
+    assert last_sum(1.0, 0.0) == last_sum(0.0, 0.0) != last_sum(0.0, 1.0)

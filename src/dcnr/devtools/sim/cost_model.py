@@ -82,8 +82,8 @@ class CostModelExecutor:
         self.portable = False
         """Whether the tasks come from the worker with the portable kernels."""
         self._gpu_lanes = 0
-        self._on_gpu: set[int] = set()
-        """Steps to which the GPU has contributed."""
+        self._on_gpu: dict[tuple[int, int], bool] = {}
+        """Whether the GPU has computed a microbatch, by step and number. The CPU computes those of an audit, in the same step."""
 
     def gpu_seconds(self, task: Any) -> float:
         """The time that a task needs on the GPU, before :meth:`seconds` on the CPU; 0 = it does not use the GPU."""
@@ -141,7 +141,7 @@ class CostModelExecutor:
             case t.Microbatch(step=step, microbatch=microbatch):
                 self._expect(step, self._model.delay)
                 self._waiting[step].add(microbatch)
-                self._on_gpu |= {step} if gpu_s else set()
+                self._on_gpu[step, microbatch] = bool(gpu_s)
                 if task.gpu:  # The first one is the self-test.
                     self._gpu_lanes = max(2 * (GPU_BATCH if costs.batched else 1), task.threads)
                 return t.MicrobatchDone(
@@ -168,7 +168,7 @@ class CostModelExecutor:
                 added = tuple(sorted(self._sums.pop(step, ())))
                 offered = offer_for(self._model.network, self._process.capabilities)
                 kernels = offered.portable_class if self.portable else offered.contributing_class
-                kernels = self._process.name if step in self._on_gpu else kernels
+                kernels = self._process.name if any(self._on_gpu[step, each] for each in added) else kernels
                 written = tuple(self._write_sum(step, n, slices, added, kernels) for n in range(slices if added else 0))
                 digests = tuple(each.sha256 for each in written) if task.digests else ()
                 return t.Sliced(slices=written, microbatches=added, digests=digests)
