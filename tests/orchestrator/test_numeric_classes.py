@@ -98,3 +98,13 @@ def test_slow_contributors_on_slow_uplinks_are_spared_only_while_machines_leave(
     churn.observe(Instant(1500.0), 28, lost=2)
     assert churn.not_worth_it(speeds(60.0), 512, "cpu 0".__eq__) == {f"cpu {n}" for n in range(1, 20)}
     assert not churn.not_worth_it(speeds(1.0), 512, lambda peer: False)
+
+
+def test_a_gpu_keeps_its_measured_speed_while_a_new_worker_process_tests_it():
+    contributor = Contributor()
+    contributor.report_gpu(2, "")
+    contributor.speed.measured(0.25, Instant(1.0))
+    contributor.report_gpu(0, "")
+    assert contributor.speed.seconds == 0
+    contributor.report_gpu(2, "")
+    assert contributor.speed.seconds == 0.25

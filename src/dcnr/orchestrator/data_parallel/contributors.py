@@ -27,6 +27,8 @@ class Contributor:
     """The speed of the contributor's CPU, which also computes its audits."""
     gpu: Throughput | None = None
     """The speed of the contributor's GPU, while that computes its microbatches."""
+    last_gpu: Throughput | None = None
+    """The newest value of ``gpu`` that was not ``None``. The worker process of a new updater reports no GPU until its self-test."""
     gpu_failure: str = ""
     """Why the contributor's CPU has taken over from its GPU; '' = it has not."""
     numeric_class: str = ""
@@ -62,7 +64,10 @@ class Contributor:
             cpu.progress_at, self.gpu = self.speed.progress_at, None
             return
         # Until it is measured, each lane counts as a thread of the CPU. A slower guess would get no microbatch of a small batch.
-        gpu = self.gpu = self.gpu or Throughput(gpu=True, upload_s=cpu.upload_s, progress_at=cpu.progress_at)
+        gpu = self.last_gpu or Throughput(gpu=True)
+        if self.gpu is None:
+            gpu.upload_s, gpu.progress_at = cpu.upload_s, cpu.progress_at
+        self.gpu = self.last_gpu = gpu
         gpu.threads, gpu.gflops = lanes, cpu.gflops
 
 

@@ -60,6 +60,8 @@ class DataParallel(Strategy):
         self._session, self._placing, self._failures, self._reports = session, placing, failures, reports
         self._trust = trust
         self._contributors: dict[PeerId, Contributor] = {}
+        self._former: dict[PeerId, Contributor] = {}
+        """Contributors that were released for a new placement and are still connected. They come back with their measured speeds."""
         self._churn = Churn(session.effects.now)
         self._collectives = Collectives(session, self.uses, self.advance)
         self._updates = WeightUpdates(session, self._collectives, failures, self._published)
@@ -93,7 +95,7 @@ class DataParallel(Strategy):
 
     def leave(self) -> None:
         self._discard_steps()
-        self._contributors = {}
+        self._former, self._contributors = self._former | self._contributors, {}
         self._trust.leave()
 
     def _discard_steps(self) -> None:
@@ -247,7 +249,9 @@ class DataParallel(Strategy):
     def invite(self, peer: PeerId) -> None:
         session, node = self._session, self._session.effects.nodes.usable(peer)
         if node is not None and self._running and not obstacle(session, peer, node):
-            contributor = self._contributors.setdefault(peer, Contributor())
+            former = self._former.pop(peer, Contributor())
+            new = Contributor(throughput=former.throughput, last_gpu=former.last_gpu)
+            contributor = self._contributors.setdefault(peer, new)
             contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
             contributor.throughput.gflops = microbatch_gflops(session.network, node.capabilities, numeric_class)
             session.effects.send(peer, invitation(session, peer, numeric_class))
@@ -259,6 +263,7 @@ class DataParallel(Strategy):
         return peer in self._contributors and self._contributors[peer].computes
 
     def peer_lost(self, peer: PeerId) -> None:
+        self._former.pop(peer, None)
         if self._contributors.pop(peer, None) is not None:
             self._churn.observe(self._session.effects.now, len(self._contributors) + 1, lost=1)
             self._reassign(peer)
@@ -330,7 +335,8 @@ class DataParallel(Strategy):
 
     def _updater_replaced(self, peer: PeerId) -> None:
         """Go on with one updater. The former one, ``peer``, is invited as a contributor when it has released the session."""
-        self._contributors.pop(peer, None)
+        if peer in self._contributors:
+            self._former[peer] = self._contributors.pop(peer)
         self._reassign(peer)
         self._updates.replaced()
         self.advance()
