@@ -130,3 +130,18 @@ def test_a_session_says_that_it_leaves_cores_idle() -> None:
 
     assert remark(2, 8).startswith("2 of 4 cores stay idle")
     assert remark(4, 8) == remark(2, 0) == ""
+
+
+def test_with_an_int8_base_a_microbatch_has_all_threads_of_a_pnode(hub: hub_server.Hub) -> None:
+    def planned(count: int, batch: int) -> tuple[str, ...]:
+        pnodes = command("gflops: 40, threads: 4, memory: 4GiB", count)
+        return *pnodes, "--base-precision", "int8", "--batch-size", str(batch), "--steps", "10"
+
+    one, four, shared = told(*planned(1, 1)), told(*planned(1, 4)), told(*planned(6, 4))
+    assert four["step_s"] == pytest.approx(4 * one["step_s"], rel=0.1)
+    assert shared["step_s"] == pytest.approx(one["step_s"], rel=0.2)
+    assert (one["idle"], one["pnodes"][0]["threads"]) == ("", 4)
+    assert shared["idle"].startswith(
+        "2 of 6 PNodes stay idle, because a step has 4 microbatches and each has one PNode"
+    )
+    assert "at most 4 machines: a microbatch has all threads of one" in " ".join(dcnr(*planned(6, 4)).output.split())

@@ -94,3 +94,9 @@ def test_what_the_user_chose_beats_the_defaults_of_lora() -> None:
     assert TrainOptions("model", "data", **chosen).recipe(chats(100)) == Recipe(**chosen)
     partly = TrainOptions("model", "data", **chosen, unchosen=("lr", "warmup")).recipe(chats(100))
     assert (partly.optimizer, partly.schedule) == (AdamW(lr=1e-3, weight_decay=0.5), Linear(warmup=2))
+
+
+@pytest.mark.parametrize(("mean_tokens", "rows"), [(30.0, 4), (100.0, 2), (128.0, 1), (320.0, 1)])
+def test_with_an_int8_base_examples_share_a_microbatch_until_it_has_128_tokens(mean_tokens, rows) -> None:
+    options = TrainOptions("model", "data", lora=LoRA(base_precision="int8"), batch_size=32)
+    assert options.recipe(chats(1000, mean_tokens, round(mean_tokens))).rows == rows

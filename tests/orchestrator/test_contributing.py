@@ -370,3 +370,15 @@ def test_two_updaters_have_to_agree() -> None:
 def test_a_capped_share_does_not_grow_while_others_load_the_weights(ready, shares):
     speed = Throughput(seconds=4.0)
     assert fair_shares({"gpu": speed}, [speed] * ready, 100, 1000) == shares
+
+
+def test_the_longest_microbatch_goes_first_and_to_the_fastest_contributor() -> None:
+    work = MicrobatchAssignment(1, 4, 1, sizes=(0.5, 0.25, 3.0, 0.25))
+    paces = {A: Throughput(seconds=2.0), B: Throughput(seconds=1.0)}
+    for peer in paces:
+        work.join(peer)
+    assign_microbatches(work, paces, set(paces), Instant(0.0))
+    assert (given(work, A), given(work, B)) == ((0, 1), (2,))
+    assert not paces[B].overdue(work.size_of(given(work, B)), Instant(3.5)), "a long example takes long"
+    work.lost(B)
+    assert work.waiting == [2, 3]
