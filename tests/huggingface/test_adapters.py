@@ -5,6 +5,7 @@ import hashlib
 import json
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -62,9 +63,9 @@ class Imported:
 
     def served(self, tokens, folder):
         """The logits of a replica in float32."""
-        files = {vnode: folder / hashlib.sha256(data).hexdigest() for vnode, data in self.objects.items()}
+        files = {vnode: str(folder / hashlib.sha256(data).hexdigest()) for vnode, data in self.objects.items()}
         for vnode, path in files.items():
-            path.write_bytes(self.objects[vnode])
+            Path(path).write_bytes(self.objects[vnode])
         written = analyse(self.definition)
         weights = StoredWeights(rewritten(written, (*TRAINING, self.lora.rewrite)), files)
         decoder = Decoder(rewritten(written, SERVING), weights, precision="float32", slots=1)
