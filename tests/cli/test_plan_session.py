@@ -57,9 +57,10 @@ def command(pnode: str, count: int = 1) -> tuple[str, ...]:
     return "plan", NAME, "--lora", "--pnodes", "pnodes.yaml"
 
 
-def test_a_microbatch_has_one_thread_and_threads_need_memory(hub: hub_server.Hub) -> None:
+def test_in_float32_a_microbatch_has_one_thread_and_threads_need_memory(hub: hub_server.Hub) -> None:
     def planned(pnode: str, batch: int) -> dict[str, Any]:
-        return told(*command(f"gflops: 40, threads: 4, {pnode}"), "--batch-size", str(batch), "--steps", "10")
+        options = "--batch-size", str(batch), "--steps", "10", "--base-precision", "float32"
+        return told(*command(f"gflops: 40, threads: 4, {pnode}"), *options)
 
     one, four = planned("memory: 4GiB", 1), planned("memory: 4GiB", 4)
     assert four["step_s"] == pytest.approx(one["step_s"], rel=0.05)
@@ -72,6 +73,14 @@ def test_a_microbatch_has_one_thread_and_threads_need_memory(hub: hub_server.Hub
     assert four["store_bytes"]["base"] == four["home_bytes"]["base"] == WEIGHTS_BYTES
     assert four["store_bytes"]["checkpoints"] == 3 * 12 * four["trained_parameters"]
     assert "model.safetensors" not in {name for _, name in hub.downloads}
+
+
+def test_a_plan_chooses_the_base_precision_as_training_does(hub: hub_server.Hub) -> None:
+    planned = command("memory: 4GiB, gflops: 50")
+    assert "int8, because it is faster" in dcnr(*planned).stdout
+    assert told(*planned) == told(*planned, "--base-precision", "int8")
+    assert told(*planned, "--exact", "mixed")["base_precision"] == "float32"
+    assert "must be int8 or float32, found 'int4'" in dcnr(*planned, "--base-precision", "int4").stderr
 
 
 def test_a_plan_has_the_memory_for_serving_with_int8_weights(hub: hub_server.Hub) -> None:

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +18,14 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
 from dcnr.oracle import Trainer
+from dcnr.runtime.keys import verify
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Evaluated
 from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS
+from dcnr.trust.evidence import from_file
+from dcnr.verification.evidence_child import Rerun
+from dcnr.verification.evidence_sum import recompute_sum
 from dcnr.verification.session import collect, recompute
 from dcnr.verification.session_child import NetworkRows
 from tests import small_gpt2
@@ -25,6 +33,7 @@ from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes
 from tests.e2e.test_releases import Half
+from tests.released import SOURCES, unpack
 from tests.waiting import until
 
 __all__ = ["processes"]
@@ -41,13 +50,29 @@ ROOM = 1_500_000
 """Bytes for VNodes on each PNode: less than the model needs, but enough for half of it."""
 
 
-def train(client: Client, folder: Path, steps: int = ENDLESS, **options: Any) -> Run:
+@pytest.fixture(scope="module")
+def released(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The folder with the package of version 0.3."""
+    unpack(SOURCES["ad64d92"], folder := tmp_path_factory.mktemp("released"))
+    return str(folder / "src")
+
+
+def old_command(released: str, *arguments: object) -> subprocess.CompletedProcess[str]:
+    program = [sys.executable, "-P", "-m", "dcnr.cli.main", *map(str, arguments)]
+    return subprocess.run(
+        program, env=os.environ | {"PYTHONPATH": released}, capture_output=True, text=True, check=False
+    )
+
+
+def train(client: Client, folder: Path, steps: int = ENDLESS, precision: str = "float32", **options: Any) -> Run:
     """Starts a LoRA session on chats of unequal length."""
     chats = ({"prompt": f"{n} " + "x" * (n % 19), "completion": "y" * (1 + n % 7)} for n in range(200))
     (folder / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
     base, data = client.add_release(BASE).release.name, str(folder / "chats.jsonl")
     options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0} | options
-    return client.train(base, data, lora=dcnr.LoRA(rank=2), steps=steps, schedule=dcnr.Constant(), **options)
+    return client.train(
+        base, data, lora=dcnr.LoRA(rank=2, base_precision=precision), steps=steps, schedule=dcnr.Constant(), **options
+    )
 
 
 def assert_bits_of_the_oracle(client: Client, run: Run) -> Trainer:
@@ -129,10 +154,16 @@ def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_pas
 @pytest.mark.trial
 @pytest.mark.timeout(100)
 @pytest.mark.parametrize(
-    ("memory", "wrong"), [("1G", "the sum of the gradients"), (str(ROOM), "between VNodes")], ids=["sum", "stage"]
+    ("precision", "memory", "wrong"),
+    [
+        pytest.param("float32", "1G", "the sum of the gradients", id="sum"),
+        pytest.param("float32", str(ROOM), "between VNodes", id="stage"),
+        pytest.param("int8", "1G", "the sum of the gradients", id="sum on int8"),
+        pytest.param("int8", "1100000", "between VNodes", id="stage on int8", marks=pytest.mark.trial(long=True)),
+    ],
 )
 def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
-    processes: Processes, tmp_path: Path, memory: str, wrong: str
+    processes: Processes, tmp_path: Path, released: str, precision: str, memory: str, wrong: str
 ) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite)
@@ -146,11 +177,11 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
 
         start_trusted("host", "--memory", memory)
         wait_for_nodes(client, 2)
-        if memory != str(ROOM):
+        if memory == "1G":
             processes.start("stranger", *joined)
         # Until the first checkpoint is due, a rollback can also undo the steps that were settled before an auditor had joined.
-        run = train(client, tmp_path, checkpoint_every=ENDLESS)
-        if memory == str(ROOM):  # Auditors with more room come after the placement, or they would hold the whole model.
+        run = train(client, tmp_path, precision=precision, checkpoint_every=ENDLESS)
+        if memory != "1G":  # Auditors with more room come after the placement, or they would hold the whole model.
             Following(run).until_step(1)
             processes.start("stranger", *joined)
             start_trusted("auditor")
@@ -163,7 +194,16 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
         saved = tmp_path / "evidence"
         saved.write_bytes(client.evidence(failed["evidence"]))
     processes.end()
-    checked = CliRunner().invoke(app, ["trust", "check", str(saved)])
+    checked = CliRunner().invoke(app, ["trust", "check", str(saved)], env={"DCNR_KERNELS": "generic"})
     assert (checked.exit_code, "PROVEN WRONG" in checked.output) == (0, True), checked.output
     assert wrong in checked.output
     assert not {file.stem for file in processes.store.glob("community/evidence/*/*")} & set(NAMES.values())
+    if precision == "int8":
+        opened, objects = from_file(saved.read_bytes(), verify)
+        evidence = opened.evidence
+        if memory == "1G":  # What the auditors have signed is found to be right.
+            assert recompute_sum(replace(evidence, receipt=evidence.auditors[0]), objects, False)["differences"] == []
+        else:
+            assert Rerun(evidence, objects).run().result == evidence.others[0].result
+        old = old_command(released, "trust", "check", saved)
+        assert (old.returncode != 0, old.stdout, "malformed recipe" in old.stderr) == (True, "", True), old.stderr

@@ -191,7 +191,12 @@ def test_mixed_machines_that_fail_learn_dates_as_well_as_an_exact_session(club, 
     club.trust("native")
     net.add_release(dcnr.pretrained(published()), NAME)
     dataset = net.add_data(str(tmp_path / "dates.jsonl"), like=NAME, split=0.0)
-    training = {"lora": dcnr.LoRA(), "steps": 20, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Linear(warmup=2)}
+    training = {
+        "lora": dcnr.LoRA(base_precision="float32"),
+        "steps": 20,
+        "optimizer": dcnr.AdamW(lr=1e-3),
+        "schedule": dcnr.Linear(warmup=2),
+    }
 
     def score(run, name):
         run.wait()

@@ -14,6 +14,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.compute.state import VNodeState
 from dcnr.devtools.bench.dates import examples
+from dcnr.huggingface import write_pretrained
 from dcnr.model.analysis import analyse
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.record import Record
@@ -22,6 +23,8 @@ from tests import llama_cpp
 from tests.e2e.following import Following
 from tests.e2e.processes import hosts
 from tests.huggingface.conftest import _imported, peft, transformers  # noqa: F401
+from tests.huggingface.objects import tensors_of
+from tests.qlora.microbatches import dequantized
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TRAINING = {"lora": dcnr.LoRA(), "steps": 20, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Linear(warmup=2)}
@@ -52,7 +55,7 @@ def peft_losses(model, batches, network, recipe):
         initial = VNodeState.initial(network, recipe, adapter.vnode, training=False).parameters
         for part in adapter.parts:
             module = getattr(block.self_attn if layer.endswith("attention") else block.mlp, f"{part.target}_proj")
-            module.lora_A.default.weight.data.copy_(initial[part.a])
+            module.lora_A.default.weight.data.copy_(torch.as_tensor(initial[part.a]))
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     optimizer, losses = torch.optim.AdamW(trained, fused=True), []
     for step, batch in enumerate(batches, 1):
@@ -74,7 +77,7 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
     (tmp_path / "dates.jsonl").write_text("".join(json.dumps(example) + "\n" for example in train))
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
 
-    def base():
+    def base(folder):
         return transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
 
     with (
@@ -115,7 +118,13 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
             for step in range(1, recipe.steps + 1)
         )
         batches = [collate([tokens_and_labels(tokenizer, train[row]) for row in rows]) for rows in steps]
-        model = peft.get_peft_model(base(), peft.LoraConfig(r=8, lora_alpha=16, target_modules="all-linear"))
+        assert recipe.int8_base
+        read = dcnr.pretrained(folder)
+        weights = {vnode: tensors_of(data) for vnode, data in read.weights()}
+        write_pretrained(tmp_path / "dequantized", read.definition, dequantized(network, weights).get)
+        model = peft.get_peft_model(
+            base(tmp_path / "dequantized"), peft.LoraConfig(r=8, lora_alpha=16, target_modules="all-linear")
+        )
         gap = np.abs(np.asarray(run.losses) - peft_losses(model, batches, network, recipe)).max()
         del model
         alone.wait()
@@ -124,13 +133,13 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
         dcnr.save_pretrained(net.weights("club-v1"), tmp_path / "adapter")
         tokens = np.array([tokens_and_labels(tokenizer, unseen[0])["input_ids"]])
         with torch.no_grad():
-            theirs = peft.PeftModel.from_pretrained(base(), tmp_path / "adapter")(torch.from_numpy(tokens)).logits
+            theirs = peft.PeftModel.from_pretrained(base(folder), tmp_path / "adapter")(torch.from_numpy(tokens)).logits
         distance = np.abs(net.forward("club-v1", {"tokens": tokens})["logits"] - theirs.numpy()).max()
 
     record_property("figures", {"exact": exact, "loss gap": float(gap), "logits": float(distance)})
     assert states[0] == states[1]
     assert dict(run.losses) == dict(alone.losses)
-    assert exact >= 38
+    assert exact >= 40
     assert gap <= 0.005
     assert distance <= 1e-4
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
     from dcnr.huggingface.hub import OnHub
-    from dcnr.protocol.messages import NodeInfo
     from dcnr.session.release import ReleaseInfo
 
 
@@ -151,7 +150,7 @@ def from_hub(
         return known
     definition = read_definition(hub.describe(on_hub), context=context, context_most=context_most)
     left = hub.left_bytes(on_hub)
-    print_understood(_facts(on_hub, left, definition, net.nodes()))
+    print_understood(_facts(on_hub, left, definition, net))
     if left:
         _ask(f"Download {on_hub.name}?", yes)
     with progress_bar() as progress:
@@ -246,7 +245,7 @@ def _ask(question: str, yes: bool) -> None:
         raise typer.Exit(EXIT_FAILURE)
 
 
-def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
+def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dict[str, str]:
     """Returns the summary of a model that is shown before downloading its remaining ``left`` bytes."""
     from dcnr.model.analysis import analyse
     from dcnr.planning.memory import fitting
@@ -259,5 +258,5 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[Nod
         "parameters": number(parameters),
         "license": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
-        **fitting(definition, nodes),
+        **fitting(definition, net.nodes(), net.status()),
     }

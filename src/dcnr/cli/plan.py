@@ -101,10 +101,11 @@ def plan(
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
     --gradient-bits, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
+    from dcnr.client.base_precision import check_orchestrator, with_base_precision
     from dcnr.membership.names import Names
     from dcnr.planning.candidates import read_pnodes, unfit_reason, usable
     from dcnr.planning.forecast import data_parallel_forecast
-    from dcnr.planning.inputs import planned_data, planned_model
+    from dcnr.planning.inputs import planned_data, planned_model, planned_recipe
     from dcnr.planning.memory import inference_fit
     from dcnr.planning.remarks import mixed_advice
     from dcnr.planning.session import session_forecast
@@ -124,7 +125,7 @@ def plan(
         raise UsageError("give --steps N or --epochs N, not both")
     replace(chosen, steps=1, epochs=None).recipe()  # Report mistakes in options before a missing network.
     candidates = None if pnodes is None else read_pnodes(pnodes)
-    names = Names()
+    names, status, infos = Names(), None, []
     with ExitStack() as opened:
 
         @cache
@@ -139,19 +140,26 @@ def plan(
         if candidates is None:
             if redundancy > 1:
                 connect().charters()  # Networks without a community refuse this, and such sessions.
-            infos = [info for info in connect().nodes() if not unfit_reason(info)]
+            status, infos = connect().status(), [info for info in connect().nodes() if not unfit_reason(info)]
             candidates, names = tuple(usable(infos)), Names(infos, ids=Verbose.on)
         with progress_bar() as progress:
             measured = planned_data(source, chosen, connect, progress)
+    recipe = replace(planned_recipe(chosen, measured), redundancy=redundancy)
+    if recipe.int8_base and status is not None:
+        check_orchestrator(status)
+    adapters, why = with_base_precision(recipe, source.written, status, infos)
+    chosen = replace(chosen, lora=adapters)
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
     more = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
     remarks = {"inference": f"with int8 weights {inference_fit(serving, candidates, '')}"} if serving else {}
+    if recipe.lora is not None:
+        remarks = {"base precision": why or recipe.base_precision} | remarks
     if mixed := NOT_REPEATABLE if recipe.mixed else mixed_advice(planned.mixed_speedup):
         remarks["exactness"] = mixed
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         if json:
-            print_json(session_forecast(planned) | more)
+            print_json(session_forecast(planned) | more | {"base_precision": recipe.base_precision or None})
         else:
             print_session(session_forecast(planned), recipe, measured, names, remarks)
         return

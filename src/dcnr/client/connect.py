@@ -209,6 +209,8 @@ class AsyncClient(PeopleRequests):
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
+        from dcnr.client.base_precision import check_orchestrator, with_base_precision  # It loads the placement.
+
         model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
         check_name(name)
@@ -236,6 +238,8 @@ class AsyncClient(PeopleRequests):
         if rewrites := options.recipe().rewrites:  # These checks come before data are prepared.
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
+        if options.recipe().int8_base:
+            check_orchestrator(await self.status())
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
@@ -255,14 +259,23 @@ class AsyncClient(PeopleRequests):
             rows = fitter.size(manifest).train
             epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)
             notify(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {recipe.steps:,} steps")
-        if recipe.lora is not None:
+
+        async def create() -> AsyncRun:
+            if recipe.lora is None:
+                return await self.create_session(network, dataset, recipe, init_from, name)
+            found = await self.status(), await self.nodes()  # In each attempt, because PNodes may have come.
+            lora, why = await asyncio.to_thread(with_base_precision, recipe, analyse(definition), *found)
+            chosen = replace(fitter, options=replace(options, lora=lora)).recipe(choice, manifest)
+            run = await self.create_session(network, dataset, chosen, init_from, name)
             notify(
-                f"LoRA: {recipe.lora}; learning rate {recipe.optimizer.lr:g}, "
-                f"{recipe.batch_size} examples per step in {recipe.microbatches} microbatches"
+                f"LoRA: {lora}; learning rate {chosen.optimizer.lr:g}, "
+                f"{chosen.batch_size} examples per step in {chosen.microbatches} microbatches"
             )
-        run = await self._create_awaiting_pnodes(
-            lambda: self.create_session(network, dataset, recipe, init_from, name), notify
-        )
+            if why:
+                notify(f"base precision: {why}")
+            return run
+
+        run = await self._create_awaiting_pnodes(create, notify)
         run.network_name, run.model_name, run.standing = definition.name, model_name, f"{recipe.steps} steps"
         for remark in choice.remarks:
             notify(remark)

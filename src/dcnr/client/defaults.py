@@ -1,6 +1,7 @@
 """Hyperparameters that follow from the dataset and from other options, where the user has chosen none.
 
-They never depend on the machines, so the same command gives the same weights on every network.
+They never depend on the machines, so the same command gives the same weights on every network. LoRA's base precision is the exception
+(:mod:`dcnr.client.base_precision`).
 """
 
 from __future__ import annotations

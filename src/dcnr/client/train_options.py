@@ -30,7 +30,8 @@ class TrainOptions(RecipeOptions):
     ``data``: files, a dict of arrays, or the name or handle of a dataset.
     ``lora``: train adapters (``dcnr.LoRA``) on the frozen weights of a release. Steps, batches, learning rate, warm-up and evaluation then
     have defaults that follow from the data. ``unchosen`` (``lr``, ``warmup``) keeps these two defaults although ``optimizer`` or
-    ``schedule`` is given. A release that is an adapter is trained further with its own settings.
+    ``schedule`` is given. A release that is an adapter is trained further with its own settings. Without a ``base_precision``, the client
+    chooses one, and tells why.
     ``columns`` maps inputs, and targets of losses, to columns of the dataset, as in ``{"x": "input_ids"}``. Several columns of new data can
     be one input, see :meth:`add_data`, which also describes ``classes``, ``skip_unreadable`` and ``on_progress``.
     ``told`` is called with a warning about each column that is read although neither the model nor ``columns`` names it, and about what may

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
+from dcnr.client.base_precision import with_base_precision
 from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
@@ -21,7 +23,7 @@ from dcnr.orchestrator.placement.search import solve, updating_bytes
 from dcnr.planning.candidates import usable
 from dcnr.planning.forecast import GRADIENT_BITS, placement_problem
 from dcnr.planning.inputs import ASSUMED_TOKENS
-from dcnr.protocol.messages import NodeInfo
+from dcnr.protocol.messages import NodeInfo, Status
 from dcnr.session.recipe import Recipe
 from dcnr.system.sizes import size
 
@@ -45,7 +47,7 @@ def inference_fit(need_bytes: int, candidates: Iterable[Candidate], adjective: s
     return f"{size(need_bytes)}; no: the {adjective}PNodes have {size(sum(free))}"
 
 
-def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
+def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | None = None) -> dict[str, str]:
     """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
     written = analyse(definition)
     candidates = usable(nodes)
@@ -68,6 +70,7 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
 
     tokens = min(declared_length(definition), ASSUMED_TOKENS)
     lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
+    lora = replace(lora, lora=with_base_precision(lora, written, status, nodes)[0])
     return {
         **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
         "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),

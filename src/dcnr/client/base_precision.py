@@ -1,0 +1,41 @@
+"""Chooses the base precision of a new LoRA session. It is the one default that depends on the network, and the recipe records it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dcnr.errors import NotInThisVersion
+from dcnr.model.int8_base import why_no_int8_base
+from dcnr.model.lora import FLOAT32, INT8, LoRA
+from dcnr.model.network import Network
+from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
+from dcnr.protocol.messages import NodeInfo, Status
+from dcnr.session.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
+
+_OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"
+
+
+def check_orchestrator(status: Status) -> None:
+    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read a recipe with an int8 base."""
+    if LORA_INT8 not in status.features:
+        raise NotInThisVersion(f"base_precision: {_OLDER_ORCHESTRATOR}. Upgrade it, or choose float32")
+
+
+def with_base_precision(
+    recipe: Recipe, written: Network, status: Status | None = None, nodes: Iterable[NodeInfo] = ()
+) -> tuple[LoRA | None, str]:
+    """Returns the recipe's LoRA with a base precision, and a line that says which and why; '' = the user has chosen it, or there is no LoRA.
+
+    ``status`` and ``nodes`` describe the network; without them, all its processes are of this version.
+    """
+    if recipe.lora is None or recipe.lora.base_precision is not None:
+        return recipe.lora, ""
+    if recipe.exact in (PORTABLE, MIXED):
+        reason = f"exact is {recipe.exact}"
+    elif status is not None and LORA_INT8 not in status.features:
+        reason = _OLDER_ORCHESTRATOR
+    else:
+        reason = why_no_int8_base(written) or why_older_pnodes_are_needed(written, recipe, nodes)
+    precision = FLOAT32 if reason else INT8
+    reason = reason or "it is faster, needs less memory, and gives equal bits on every CPU"
+    return recipe.lora.on_base(precision), f"{precision}, because {reason}"

@@ -1,0 +1,55 @@
+"""The client's choice of LoRA's base precision."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dcnr.client.base_precision import with_base_precision
+from dcnr.errors import UsageError
+from dcnr.model.analysis import analyse
+from dcnr.model.lora import LoRA
+from dcnr.session.recipe import FEATURES, Recipe
+from tests.orchestrator.test_int8_base import MODEL, new, old
+
+RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))
+CURRENT, OLDER = SimpleNamespace(features=tuple(FEATURES)), SimpleNamespace(features=())
+HALF = analyse(replace(MODEL.definition, precision="bf16"))
+
+
+@pytest.mark.parametrize(
+    ("exact", "model", "status", "nodes", "said"),
+    [
+        ("best", MODEL, CURRENT, [new("a"), new("b"), old("c")], "int8, because"),
+        ("best", MODEL, None, [], "int8, because"),
+        ("mixed", MODEL, CURRENT, [new("a")], "float32, because exact is mixed"),
+        ("portable", MODEL, CURRENT, [new("a")], "float32, because exact is portable"),
+        ("best", HALF, CURRENT, [new("a")], "float32, because VNode"),
+        ("best", MODEL, OLDER, [new("a")], "float32, because the orchestrator is too old"),
+        ("best", MODEL, CURRENT, [new("a"), old("b"), old("c")], "float32, because 2 older PNodes"),
+    ],
+)
+def test_the_choice_and_its_reason(exact, model, status, nodes, said):
+    lora, why = with_base_precision(replace(RECIPE, exact=exact), model, status, nodes)
+    assert why.startswith(said)
+    assert lora == LoRA(4, base_precision=said.partition(",")[0])
+
+
+@pytest.mark.parametrize("lora", [None, LoRA(base_precision="int8"), LoRA(base_precision="float32")])
+def test_the_choice_of_the_user_stays(lora):
+    recipe = replace(RECIPE, lora=lora)
+    for status in (CURRENT, OLDER):
+        assert with_base_precision(recipe, MODEL, status, [old("a")]) == (lora, "")
+
+
+def test_float32_is_stored_as_before_there_was_a_choice():
+    stored = replace(RECIPE, lora=LoRA(4, base_precision="float32")).to_json()
+    assert stored == RECIPE.to_json()
+    assert stored["lora"] == {"rank": 4, "alpha": 8.0, "targets": "all-linear"}
+    assert Recipe.from_json(stored).base_precision == "float32"
+
+
+@pytest.mark.parametrize("exact", ["mixed", "portable"])
+def test_int8_is_refused_with_other_classes(exact):
+    with pytest.raises(UsageError, match=f"exact {exact} needs base_precision float32"):
+        replace(RECIPE, exact=exact, lora=LoRA(base_precision="int8"))
