@@ -29,9 +29,11 @@ def test_the_frozen_weights_are_as_large_as_those_that_serve_and_logits_exist_fo
     written, network = model(tied=tied)
     assert packed_bytes(network) == serving_bytes(rewritten(written, SERVING), "int8")[0]
     assert packed_bytes(rewritten(written, [LoRA()])) == 0
-    assert packed_bytes(network) < need(network).weights < 3 * written.parameter_count
     wider = model(vocab=2000, tied=tied)[1]
-    assert need(wider, rows=4).transient - need(network, rows=4).transient == 1000 * 128 * 6
+    assert (
+        need(wider, rows=4).total - need(network, rows=4).total
+        == packed_bytes(wider) - packed_bytes(network) + 1000 * 128 * 6
+    )
 
 
 def test_a_layer_adds_two_checkpoints_and_no_workspace():

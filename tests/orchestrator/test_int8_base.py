@@ -10,6 +10,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.lora import LoRA
+from dcnr.model.memory import memory
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement.data_parallel import StepEstimator
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
@@ -84,3 +85,12 @@ def test_with_older_pnodes_alone_the_reason_names_both_remedies():
 )
 def test_a_new_session_keeps_float32_only_for_older_pnodes_that_it_needs(nodes, recipe, reason):
     assert why_older_pnodes_are_needed(MODEL, recipe, nodes) == reason
+
+
+@pytest.mark.parametrize("pnodes", ["a", "ab"])
+def test_a_pipeline_is_only_placed_where_a_microbatch_fits(pnodes):
+    network = problem().network
+    whole_bytes = memory(network, network.order, rows=1, window=1, training=True).total
+    rooms = range(whole_bytes * 3 // 4, whole_bytes * 21 // 20, whole_bytes // 100)
+    answers = [solve(problem(*(new(peer, memory_bytes=room) for peer in pnodes), recipe=PIPELINE)) for room in rooms]
+    assert min(answer.window for answer in answers if not isinstance(answer, str)) >= 1

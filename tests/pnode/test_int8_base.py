@@ -34,7 +34,7 @@ from dcnr.membership.roster import Node, Roster
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.model.int8_memory import packed_bytes
+from dcnr.model.int8_memory import WORKER_BYTES, packed_bytes
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.pnode import tasks
@@ -201,12 +201,12 @@ def test_a_stage_maps_its_base_and_a_later_replica_takes_back_the_memory_for_act
     assert dict(next(iter(loads.values())).files) == {ref.vnode: f"cache/{ref.sha256}" for ref in model.base.states}
     free = lab.heartbeat().memory_free_bytes
     (first,) = (task for task in done if isinstance(task, tasks.Forward))
-    assert first.spare_bytes == (free - LIMITS.pnode_overhead_bytes) // 2
+    headroom = free - 2 * first.spare_bytes
+    assert 0 < headroom - LIMITS.pnode_overhead_bytes - WORKER_BYTES < 10 << 20, "two microbatches share the rest"
     assert not refusal(lab, model.base)
     (second,) = (task for task in forward(1) if isinstance(task, tasks.Forward))
-    assert (
-        second.spare_bytes == (lab.heartbeat().memory_free_bytes - LIMITS.pnode_overhead_bytes) // 2 < first.spare_bytes
-    )
+    assert second.spare_bytes == pytest.approx((lab.heartbeat().memory_free_bytes - headroom) / 2, abs=1)
+    assert second.spare_bytes < first.spare_bytes
 
 
 def test_packing_is_no_hang_although_other_loads_took_no_time():

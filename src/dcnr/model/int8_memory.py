@@ -6,14 +6,14 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_base import FUSED_HEAD, output_head
+from dcnr.model.int8_base import output_head
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 
-WORKER_BYTES: Final = 100 << 20
-"""Memory of a data-parallel worker process without tensors: the interpreter, NumPy, LLVM and the kernels."""
+WORKER_BYTES: Final = 140 << 20
+"""Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans (measured: 125 to 170 MiB)."""
 LOGITS_ROWS: Final = 128
 """Number of positions whose logits exist at a time."""
 
@@ -38,30 +38,32 @@ def checkpoint_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
 
 def recomputed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None, *, rows: int) -> int:
     """Returns the further bytes with which a microbatch of ``rows`` examples keeps all its activations, and recomputes none."""
-    return rows * sum(_group_bytes(network, network.vnodes if vnodes is None else vnodes).values())
+    return rows * sum(map(sum, _activations(network, network.vnodes if vnodes is None else vnodes)))
+
+
+def logits_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
+    """Returns the bytes of a chunk of logits and of their int16 gradients, if ``vnodes`` have the loss."""
+    loss = network.vnodes[network.definition.costs[0].node_id]
+    if loss.node.id not in vnodes:
+        return 0
+    classes = network.vnodes[loss.tied_to].parameters[0].shape[0] if loss.tied_to else loss.inputs[0].shape[-1]
+    return 6 * LOGITS_ROWS * classes
 
 
 def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
-    """Returns the bytes of the buffers that all kernel groups use in turn: the activations of the largest and their gradients, the int16
-    operands of the widest linear layer, and a chunk of logits."""
-    head, operands, logits = output_head(network), 0, 0
-    for info in (network.vnodes[vnode] for vnode in vnodes):
-        if info.node.type == FUSED_HEAD or info is head:
-            vocabulary = network.vnodes[info.tied_to or info.node.id].parameters[0].shape[0]
-            logits = 6 * LOGITS_ROWS * vocabulary
-        elif info.node.id in network.frozen:
-            operands = max(operands, _activation_bytes(info) // 2)
-    largest = max(_group_bytes(network, vnodes).values(), default=0)
-    return rows * (1 + training) * (largest + operands) + logits
+    """Returns the bytes of the buffers that all kernel groups use in turn: the activations of the largest, the int16 copy of its widest
+    tensor, and in training their gradients."""
+    largest = max((sum(sizes) + max(sizes) // 2 for sizes in _activations(network, vnodes)), default=0)
+    return rows * (1 + training) * largest
 
 
-def _group_bytes(network: Network, vnodes: Iterable[VNodeId]) -> dict[int, int]:
-    """Returns the bytes per example of the activations within each kernel group, by its index."""
-    head, sizes = output_head(network), dict[int, int]()
+def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[int]]:
+    """Returns, for each kernel group, the bytes per example of each VNode's activations. Logits are not among them."""
+    head, groups = output_head(network), dict[int, list[int]]()
     for info in (network.vnodes[vnode] for vnode in vnodes):
         if info is not head:
-            sizes[info.group] = sizes.get(info.group, 0) + _activation_bytes(info)
-    return sizes
+            groups.setdefault(info.group, []).append(_activation_bytes(info))
+    return groups.values()
 
 
 def _activation_bytes(info: VNodeInfo) -> int:

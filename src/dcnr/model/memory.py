@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_memory import WORKER_BYTES, checkpoint_bytes, packed_bytes, workspace_bytes
+from dcnr.model.int8_memory import WORKER_BYTES, checkpoint_bytes, logits_bytes, packed_bytes, workspace_bytes
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
 from dcnr.model.types import CATALOGUE, orthogonalised
@@ -108,7 +108,8 @@ def memory(
     borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
     return replace(
         need,
-        weights=packed_bytes(network, here) + (1 + _KERNEL_COPIES) * adapters,
+        # The loss has a buffer of its own, which is no part of the workspace.
+        weights=packed_bytes(network, here) + (1 + _KERNEL_COPIES) * adapters + logits_bytes(network, here),
         gradients=gradients + training * _KERNEL_COPIES * adapters,
         activations=window * rows * (borders + training * checkpoint_bytes(network, here)),
         transient=workspace_bytes(network, here, rows=rows, training=training),
@@ -150,8 +151,8 @@ def _int8_contributor_bytes(
 ) -> int:
     need = memory(network, held, rows=rows, window=window, training=True)
     adapters = sum(network.vnodes[vnode].parameter_bytes for vnode in held if vnode not in network.frozen)
-    # A sum, the gradient that is being quantized, those that wait for their credit, and with a delay the weights and sum of another step.
-    own = (2 + 2 * delay) * adapters + window * adapters // 4 + WORKER_BYTES * (len(held) == len(network.vnodes))
+    # A sum, the gradients of two microbatches in float32, those that wait for their credit, and with a delay the weights and sum of another step.
+    own = (3 + 2 * delay) * adapters + window * adapters // 4 + WORKER_BYTES * (len(held) == len(network.vnodes))
     if updates:
         return own + need.activations - need.activations // window
     return own + need.weights + need.gradients + need.activations + need.transient

@@ -9,6 +9,7 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
+from dcnr.model.int8_memory import WORKER_BYTES
 from dcnr.model.memory import state_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
@@ -32,7 +33,7 @@ class Host(Assignment):
     def __post_init__(self) -> None:
         super().__post_init__()
         self.accepted = self.fence_written = self.dropped = False
-        self.reserved_bytes = self.tasks_done = self.last_turn = 0
+        self.reserved_bytes = self.headroom_bytes = self.tasks_done = self.last_turn = 0
         self.packed = packed_base(self.network, (state.ref for state in self.states.values()))
         """The file of packed weights that ``reserved_bytes`` includes."""
         self.receipts = Receipts(self, self.sign if self.tickets.receipts else None)
@@ -47,6 +48,14 @@ class Host(Assignment):
     def open_passes(self) -> int:
         """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
         return self.tickets.window * len(self.segments) if self.network.int8_base and not self.serving else 0
+
+    def evaluation_bytes(self) -> int:
+        """Estimates the further memory that an evaluation of this host's VNodes would take, if they train on a mapped int8 base."""
+        if self.packed is None or self.temporary:
+            return 0
+        vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
+        whole_bytes = hosted_bytes(self.network, self.recipe, vnodes, self.tickets.rows, 1, training=False)
+        return whole_bytes - self.packed.size_bytes + WORKER_BYTES
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and

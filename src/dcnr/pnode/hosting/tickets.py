@@ -122,10 +122,12 @@ class Hosts(dict[SessionId, Host]):
     def spare_bytes(self) -> int:
         """Returns the share of the unreserved memory in which one forward pass on an int8 base may keep its activations.
 
-        It is asked anew for each microbatch, so later work takes the memory back. The PNode's own process stays within the limit too.
+        It is asked anew for each microbatch, so later work takes the memory back. What cannot wait for that stays free: the memory of
+        the PNode's own process, and that of evaluations, which start while a microbatch runs.
         """
         passes = sum(user.open_passes() for user in self._users())
-        return max(self.free_bytes() - self._limits.pnode_overhead_bytes, 0) // max(passes, 1)
+        headroom_bytes = self._limits.pnode_overhead_bytes + sum(host.headroom_bytes for host in self.values())
+        return max(self.free_bytes() - headroom_bytes, 0) // max(passes, 1)
 
     def packed(self) -> dict[str, PackedFile]:
         """Returns the files of packed weights that training sessions have reserved, by session."""
@@ -231,7 +233,7 @@ class Hosts(dict[SessionId, Host]):
             from_release=bool(release_in(record.init)),
             flows=Flows(beside=self._flows),
         )
-        host.reserved_bytes = host.needed_bytes()
+        host.reserved_bytes, host.headroom_bytes = host.needed_bytes(), host.evaluation_bytes()
         return host
 
     def _network(self, tickets: m.Tickets, record: Record) -> tuple[Network, Network]:
