@@ -94,19 +94,23 @@ def compile_function(source: str, target: Target) -> int:
     """Compiles a module of LLVM IR, and returns the address of its function ``kernel``. Raises ``RuntimeError`` for invalid IR."""
     llvm = _llvm()
     triple = llvm.get_process_triple()
-    machine = llvm.Target.from_triple(triple).create_target_machine(target.cpu, target.features, opt=2, jit=True)
+    machine = functools.partial(
+        llvm.Target.from_triple(triple).create_target_machine, target.cpu, target.features, opt=2, jit=True
+    )
     inputs = hashlib.sha256(f"{llvm.llvm_version_info} {triple} {target} {source}".encode()).hexdigest()
     file = None if _cache_folder is None else _cache_folder / inputs
-    code = None if file is None else _cached(file)
-    module = llvm.parse_assembly(source if code is None else "")
-    module.triple, module.data_layout = triple, str(machine.target_data)
-    if code is None:
-        _optimize(module, machine)
-    engine = llvm.create_mcjit_compiler(module, machine)
-    if code is not None:
-        engine.add_object_file(llvm.ObjectFileRef.from_data(code))
-    elif file is not None:
-        engine.set_object_cache(lambda _, compiled: _store(file, compiled))
+    if (code := None if file is None else _cached(file)) is None:
+        # The engine only gets the machine code, because it would keep the module and the code generator's tables.
+        with machine() as generator, llvm.parse_assembly(source) as module:
+            module.triple, module.data_layout = triple, str(generator.target_data)
+            _optimize(module, generator)
+            code = generator.emit_object(module)
+        if file is not None:
+            _store(file, code)
+    empty, loader = llvm.parse_assembly(""), machine()
+    empty.triple, empty.data_layout = triple, str(loader.target_data)
+    engine = llvm.create_mcjit_compiler(empty, loader)
+    engine.add_object_file(llvm.ObjectFileRef.from_data(code))
     engine.finalize_object()
     _engines.append(engine)
     return int(engine.get_function_address("kernel"))
