@@ -1,0 +1,189 @@
+"""LoRA on an int8 base on real processes: the bits of one process, whatever the kernels, the placement and the faults."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.client.blocking import Client, Run
+from dcnr.model.int8_memory import WORKER_BYTES
+from dcnr.roles import kernel_process
+from dcnr.runtime import process_worker
+from dcnr.runtime.supervisor import Child
+from dcnr.session.events import Evaluated, StepDone
+from dcnr.session.recipe import LORA_INT8
+from tests.e2e.following import ENDLESS, Following
+from tests.e2e.processes import Processes, wait_for_nodes
+from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
+from tests.e2e.test_misbehaving import found_community, processes
+from tests.waiting import until
+
+__all__ = ["processes"]
+
+ROOM = "1100000"
+"""Memory of a machine that holds a part of the model, but not all of it."""
+
+
+def train(client: Client, folder: Path, **options: Any) -> Run:
+    chats = ({"prompt": f"{n} " + "x" * (n % 19), "completion": "y" * (1 + n % 7)} for n in range(200))
+    (folder / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
+    base, lora = client.add_release(BASE).release.name, dcnr.LoRA(rank=2, base_precision="int8")
+    options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0} | options
+    return client.train(
+        base, str(folder / "chats.jsonl"), lora=lora, steps=ENDLESS, schedule=dcnr.Constant(), **options
+    )
+
+
+def start_pnode(processes: Processes, name: str, bootstrap: str, *options: str, kernels: str = "") -> Child:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DCNR_KERNELS", kernels)
+        patch.setenv("DCNR_OFFER_PORTABLE", "0")
+        return processes.start(name, "pnode", "--listen", "127.0.0.1:0", "--bootstrap", bootstrap, *options)
+
+
+def start_orchestrator(processes: Processes) -> str:
+    listening = "--listen", "127.0.0.1:0", "--store", str(processes.store)
+    return processes.start("orchestrator", "orchestrator", *listening).address
+
+
+def child_of(pnode: Child, program: str) -> psutil.Process:
+    def running() -> list[psutil.Process]:
+        children = psutil.Process(pnode.process.pid).children()
+        return [child for child in children if child.status() != psutil.STATUS_ZOMBIE and program in child.cmdline()]
+
+    until(running)
+    return running()[0]
+
+
+def mapped_files(process: psutil.Process) -> list[str]:
+    return [mapping.path for mapping in process.memory_maps()]
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(150)
+def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of_one(
+    processes: Processes, tmp_path: Path
+) -> None:
+    address, invite = found_community(processes, "--test")
+    with dcnr.connect(address) as client:
+        trusted = start_pnode(processes, "trusted", invite)
+        assert CliRunner().invoke(app, ["trust", "issue", trusted.peer, "--network", address]).exit_code == 0
+        until(lambda: any(node.operator for node in client.nodes()))
+        killed = start_pnode(processes, "killed", invite, kernels="generic")
+        liar = start_pnode(processes, "liar", invite, "--misbehave", "scaled", kernels="sse2")
+        run = train(client, tmp_path, checkpoint_every=ENDLESS)
+        until(lambda: audits(client, liar.peer, "failed") and audits(client, killed.peer, "passed"))
+        killed.kill()
+        Following(run).until_further_step()
+        run.suspend()
+        assert {node.descriptor.peer for node in client.nodes() if node.quarantine} == {liar.peer}
+        assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(100)
+def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_ends_only_the_worker(
+    processes: Processes, tmp_path: Path
+) -> None:
+    address = start_orchestrator(processes)
+    pnode = start_pnode(processes, "pnode", address, "--memory", "1G")
+    without = start_pnode(processes, "without", address, "--memory", "100M", kernels="torch")
+    with dcnr.connect(address) as client:
+        features = {node.descriptor.peer: LORA_INT8 in node.capabilities.features for node in client.nodes()}
+        assert features == {pnode.peer: True, without.peer: False}
+        run = train(client, tmp_path, eval_every=2)
+        assert list(client.generate(client.add_release(BASE).release.name, "1 x", max_tokens=4))
+        following = Following(run)
+        following.until(Evaluated)
+        (packed,) = pnode.home.rglob("*.packed")
+        for program in ("dcnr.roles.serving", process_worker.PROGRAM):
+            files = mapped_files(child_of(pnode, program))
+            assert str(packed) in files
+            assert not [file for file in files if "libtorch" in file]
+        os.kill(child_of(pnode, process_worker.PROGRAM).pid, signal.SIGSEGV)
+        following.until_further_step()
+        following.suspend()
+        assert pnode.process.poll() is None
+        assert list(pnode.home.rglob("*.packed")) == [packed]
+        assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(100)
+def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_pnode(
+    processes: Processes, tmp_path: Path
+) -> None:
+    address = start_orchestrator(processes)
+    pnodes = [start_pnode(processes, name, address, "--memory", ROOM, kernels=name) for name in ("native", "generic")]
+    with dcnr.connect(address) as client:
+        run = train(client, tmp_path)
+        following = Following(run)
+        following.until_step(3)
+        assert {place.peer for place in run.info().placement} == {pnode.peer for pnode in pnodes}
+        kernels = child_of(pnodes[0], kernel_process.PROGRAM)
+        assert [Path(file).suffix for file in mapped_files(kernels) if "libtorch" in file or "packed" in file] == [
+            ".packed"
+        ]
+        os.kill(kernels.pid, signal.SIGSEGV)
+        following.until_further_step()
+        kernels = child_of(pnodes[0], kernel_process.PROGRAM)
+        following.suspend()
+        until(lambda: not kernels.is_running())
+        assert [pnode.process.poll() for pnode in pnodes] == [None, None]
+        assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(100)
+def test_a_model_that_fits_no_machine_trains_in_a_group(
+    processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address = start_orchestrator(processes)
+    room = str(WORKER_BYTES * 3 // 4)
+    leading = "--bootstrap", address, "--listen", "127.0.0.1:0", "--lead", "127.0.0.1:0"
+    leader = processes.launch("leader", "pnode", "--memory", room, *leading)
+    code = leader.lines.get(timeout=90).decode().split()[-1]
+    monkeypatch.setenv("DCNR_KERNELS", "generic")
+    # With these settings its torch has another numeric class, as that of another CPU would.
+    processes.launch("member", "pnode", "--memory", room, "--group", code, "--portable")
+    with dcnr.connect(address) as client:
+        wait_for_nodes(client, 1)
+        until(lambda: client.nodes()[0].capabilities.member_bytes)
+        run = train(client, tmp_path)
+        following = Following(run)
+        following.until(StepDone, lambda done: done.step >= 3)
+        assert not [file for file in mapped_files(child_of(leader, process_worker.PROGRAM)) if "libtorch" in file]
+        following.suspend()
+        assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(100)
+def test_a_pnode_whose_kernels_fail_withdraws_the_feature_and_another_one_trains(
+    processes: Processes, tmp_path: Path
+) -> None:
+    address = start_orchestrator(processes)
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site" / "llvmlite.py").write_text("raise OSError('the library is damaged')")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(tmp_path / "site"), prepend=os.pathsep)
+        broken = start_pnode(processes, "broken", address)
+    with dcnr.connect(address) as client:
+        run = train(client, tmp_path)
+        until(lambda: LORA_INT8 not in client.nodes()[0].capabilities.features)
+        assert "the library is damaged" in (broken.home / "log.jsonl").read_text()
+        start_pnode(processes, "sound", address)
+        following = Following(run)
+        following.until_step(2)
+        following.suspend()
+        assert [event.kind for event in client.events()].count("task_failed") == 1
+        assert_bits_of_the_oracle(client, run)
