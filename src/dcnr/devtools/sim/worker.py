@@ -14,6 +14,7 @@ from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Handle, TensorRef
+from dcnr.model.int8_memory import checkpoint_bytes, packed_bytes
 from dcnr.model.network import Segment
 from dcnr.pnode import tasks
 from dcnr.protocol.messages import Deviation
@@ -135,7 +136,8 @@ class Executor:
         if task.recipe.delay:
             state.earlier = state.earlier or state.weights
         sha256 = state_sha256(state) if task.hashes else Sha256("")
-        return tasks.Loaded(state=self._table.put(state, f"state {task.vnode}", info.parameter_bytes), sha256=sha256)
+        size = packed_bytes(oracle.network, [task.vnode]) or info.parameter_bytes
+        return tasks.Loaded(state=self._table.put(state, f"state {task.vnode}", size), sha256=sha256)
 
     def _states(self, states: tasks.States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
         """Resolve state handles, and check that all belong to ``oracle``'s session; with ``None``, to any single session."""
@@ -215,6 +217,8 @@ class Executor:
                 reads=tuple(h for _, h in task.states),
             )
             size = sum(network.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
+            if network.int8_base:
+                size = checkpoint_bytes(network, segment.vnodes) * oracle.recipe.rows
             saved = self._table.put(kept, f"saved {segment.vnodes} {task.step}/{task.microbatch}", size)
         return tasks.ForwardDone(
             outputs=outputs,
