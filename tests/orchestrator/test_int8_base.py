@@ -14,7 +14,7 @@ from dcnr.model.memory import memory
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement.data_parallel import StepEstimator
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
-from dcnr.orchestrator.placement.problem import candidate, training_problem
+from dcnr.orchestrator.placement.problem import bytes_needed, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
 from dcnr.protocol import messages as m
@@ -45,9 +45,9 @@ def old(peer, *arguments, **more):
     return new(peer, *arguments, **{"features": tuple(FEATURES.keys() - {LORA_INT8})} | more)
 
 
-def problem(*nodes, recipe=RECIPE):
+def problem(*nodes, recipe=RECIPE, model=MODEL):
     pnodes = (candidate(one.descriptor.peer, one.capabilities, one.capabilities.memory_bytes) for one in nodes)
-    return training_problem(rewritten(MODEL, (*TRAINING, *recipe.rewrites)), recipe, pnodes, window_extra=1)
+    return training_problem(rewritten(model, (*TRAINING, *recipe.rewrites)), recipe, pnodes, window_extra=1)
 
 
 def test_every_cpu_with_the_feature_contributes_in_one_class():
@@ -94,3 +94,17 @@ def test_a_pipeline_is_only_placed_where_a_microbatch_fits(pnodes):
     rooms = range(whole_bytes * 3 // 4, whole_bytes * 21 // 20, whole_bytes // 100)
     answers = [solve(problem(*(new(peer, memory_bytes=room) for peer in pnodes), recipe=PIPELINE)) for room in rooms]
     assert min(answer.window for answer in answers if not isinstance(answer, str)) >= 1
+
+
+def test_a_pipeline_has_the_memory_that_its_hosts_will_reserve():
+    """The search adds up the sizes of single layers, and a host estimates those of its whole stage."""
+    model, placed = analyse(templates.gpt(layers=1, dim=4, heads=1, vocab=8, context=4).definition()), 0
+    sizes = range(20_000, 40_000, 500)
+    for size in sizes:
+        asked = problem(new("a", memory_bytes=size), new("b", memory_bytes=size), recipe=PIPELINE, model=model)
+        if not isinstance(placement := solve(asked), str):
+            placed += 1
+            needs = bytes_needed(asked.network, PIPELINE, placement.window, placement.spots, {})
+            assert placement.window >= 1
+            assert asked.has_room(placement, needs)
+    assert 0 < placed < len(sizes)

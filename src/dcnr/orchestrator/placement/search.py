@@ -93,6 +93,8 @@ def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement 
             assignment = _assignment(problem, stages)
             if assignment is not None:
                 placed = _finish(problem, stages, *_near_data(problem, stages, assignment))
+                if placed.window < 1:
+                    continue
                 instead, trusted = _on_trusted(problem, stages, assignment)
                 if not trusted:
                     return placed
@@ -422,7 +424,7 @@ def _finish(
     held = [memory_of(problem, [v for v, peer in spots.items() if peer == c.peer], 1) for c in hosts]
     for need, host in zip(held, hosts, strict=True):
         if need.activations:
-            # This is at least 1, because the assignment fits with the window of ``stages``.
+            # This is below 1 only if ``stages`` has missed a tensor that an int8 base keeps both for its own PNode and for another.
             window = min(window, 1 + (host.memory_bytes - need.total) // need.activations)
     total = sum(stage.compute_s for stage in times.values()) or 1.0
     chosen = {candidates[host].peer: "it is trusted" for host in trusted}
