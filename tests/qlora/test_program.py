@@ -122,6 +122,17 @@ def test_a_tensor_of_another_length_gives_nan_instead_of_an_error():
     assert all(np.isnan(values).all() for own in gradients.values() for values in own.values())
 
 
+@pytest.mark.parametrize("received", [np.inf, -np.nan, 3e38])
+def test_a_stage_sends_the_same_nan_on_every_cpu(received):
+    network = network_of(MODELS["llama"]())
+    pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str((group + 1) // 3))
+    segment, program, wrong = pipeline.segments[1], pipeline.programs[1], np.full((1, 5, 48), received, np.float32)
+    inputs, place = [wrong] * len(segment.in_edges), {"seed": 1, "step": 1, "first_row": 0}
+    done = program.forward(adapters=pipeline.adapters, inputs=inputs, valid_targets=[], training=True, **place)
+    sent, _ = program.backward(done.saved, [wrong] * len(segment.grads_in))
+    assert np.unique(np.concatenate([*done.outputs, *sent]).view(np.uint32)).tolist() == [0x7FC00000]
+
+
 @pytest.mark.parametrize(
     ("column", "message"), [(0, "expected token ids from 0 to 299"), (1, "expected a class from 0 to 299")]
 )

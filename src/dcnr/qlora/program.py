@@ -219,4 +219,6 @@ def _gather(values: NDArray, present: NDArray, buffer: NDArray) -> None:
 
 def _scattered(buffer: NDArray, present: NDArray) -> NDArray:
     """Copies a buffer's first rows into an array [examples, positions, ..]. All tokens must be present."""
-    return buffer[: present.size].reshape(*present.shape, *buffer.shape[1:]).copy()
+    values = buffer[: present.size].reshape(*present.shape, *buffer.shape[1:])
+    # The sign of a computed NaN depends on the CPU, and audits compare the bytes of these tensors, whatever a stage has received.
+    return np.where(np.isnan(values), np.float32(math.nan), values)
