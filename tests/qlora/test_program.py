@@ -46,7 +46,7 @@ def copies(graph, x):
 
 SIZES = {"layers": 2, "dim": 48, "heads": 4, "vocab": VOCABULARY, "context": CONTEXT}
 MODELS = {
-    "every kernel": lambda: with_layers(every_kernel, label_smoothing=0.1, z_loss=0.01),
+    "every kernel": lambda: with_layers(every_kernel, label_smoothing=0.1, z_loss=0.01, ignore_index=2),
     "copies, and no head": lambda: with_layers(copies),
     "llama": lambda: templates.llama(**SIZES),
     "published, with dropout": lambda: templates.published(**SIZES),

@@ -91,6 +91,8 @@ class KernelProgram:
         entering, columns = inputs[: len(segment.in_edges)], inputs[len(segment.in_edges) :]
         tokens, targets = columns[0] if segment.inputs else None, columns[-1] if segment.costs else None
         with self._computing():
+            if targets is not None:
+                targets = np.where(self._is_padding(targets), self._compiled_loss().ignored, targets)
             present = self._present(entering, tokens, targets)
             microbatch = Microbatch(lengths=present.sum(axis=1).tolist(), seed=seed, step=step, first_row=first_row)
             count, backward = sum(microbatch.lengths), training and segment.backward
