@@ -2,12 +2,14 @@
 
 import numpy as np
 
+from dcnr.inference.compiler import Backend
+from dcnr.kernels.target import find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.qlora.backend import Workspace, training_backend
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.program import KernelProgram
+from dcnr.qlora.workspace import Workspace
 from dcnr.session import state_format
 
 ALL = 1 << 40
@@ -73,7 +75,7 @@ class Pipeline:
     def __init__(self, network, weights, *, host_of=lambda group: "", threads=1, target="native"):
         self.adapters = {vnode: weights[vnode] for vnode in network.adapter_vnodes}
         self.segments = network.segments({vnode: host_of(info.group) for vnode, info in network.vnodes.items()})
-        base, workspace = base_of(network, weights), Workspace(training_backend(threads, target))
+        base, workspace = base_of(network, weights), Workspace(Backend(target=find_target(target), threads=threads))
         self.programs = [KernelProgram(network, segment, base, workspace) for segment in self.segments]
 
     def forward(self, tokens, targets, training=True, **options):

@@ -8,9 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-import numpy as np
-
-from dcnr.compute.philox import uniform
+from dcnr.compute.numpy_arithmetic import initial
+from dcnr.compute.state_object import StateObject
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Weights
@@ -22,8 +21,7 @@ from dcnr.model.int8_base import FUSED_HEAD
 from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
-from dcnr.model.node_type import ParameterSpec
-from dcnr.model.rewrite import SERVING, TRAINING, as_nodes, rewritten
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 
 
 @dataclass(eq=False)
@@ -71,18 +69,11 @@ class FrozenBase:
 
     def add(self, vnode: VNodeId, source: bytes | None, seed: int = 0) -> None:
         """Packs a VNode's state object in this process's memory; ``None`` = weights that follow from ``seed``."""
+        if source is None:
+            specs = self.network.vnodes[vnode].parameters
+            source = StateObject({f"param.{spec.name}": initial(spec, seed, vnode) for spec in specs})[:]
         with _refusing(vnode):
-            if source is not None:
-                self._complete(vnode, StoredWeights(replace(self.network, adapters={}), {vnode: source}))
-                return
-            parameters = {}
-            for spec in self.network.vnodes[vnode].parameters:
-                values = _initial(spec, seed, vnode)
-                for node, rows in as_nodes(
-                    self.network, vnode, spec, values, lambda whole, first, end: whole[first:end]
-                ):
-                    parameters[f"{node}.{spec.name}"] = rows
-            self._complete(vnode, parameters)
+            self._complete(vnode, StoredWeights(replace(self.network, adapters={}), {vnode: source}))
 
     def _complete(self, vnode: VNodeId, parameters: Mapping[str, Parameter]) -> None:
         """Reads all parameters of a VNode that are not packed yet."""
@@ -95,12 +86,6 @@ class FrozenBase:
                 self.matrices[key] = pack([parameters[part] for part in keys], INT8, key)
         for key in weights.keys(info, *(name for name in own if all(name not in names for names in matrices))):
             self.others[key] = read_rows([parameters[key]], key)
-
-
-def _initial(spec: ParameterSpec, seed: int, vnode: VNodeId) -> NDArray:
-    if spec.init != "normal":
-        return np.full(spec.shape, spec.init == "ones", np.float32)
-    return uniform(seed=seed, vnode=vnode, parameter=spec.name, shape=spec.shape, bound=spec.std * math.sqrt(3))
 
 
 @contextmanager

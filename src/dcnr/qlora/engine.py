@@ -16,9 +16,9 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend
 from dcnr.model.network import Network, Segment
-from dcnr.qlora.backend import Workspace
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.program import KernelProgram
+from dcnr.qlora.workspace import Workspace
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

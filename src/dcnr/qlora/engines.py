@@ -6,7 +6,7 @@ from functools import cache, partial
 
 from dcnr.compute.engine import Engine, Engines
 from dcnr.errors import ComputeError, DCNRError
-from dcnr.kernels.target import NATIVE
+from dcnr.kernels.target import NATIVE, find_target
 from dcnr.model.int8_base import INT8_CLASS
 
 
@@ -18,12 +18,12 @@ def int8_engines(threads: int, target_name: str = NATIVE) -> Engines:
 
 @cache
 def _tested_engine(threads: int, target_name: str) -> Engine:
-    from dcnr.qlora.backend import training_backend
+    from dcnr.inference.compiler import Backend
     from dcnr.qlora.engine import KernelEngine
     from dcnr.qlora.known_answer import known_answer
 
     try:
-        engine = KernelEngine(training_backend(threads, target_name))
+        engine = KernelEngine(Backend(target=find_target(target_name), threads=threads))
         digest = known_answer(engine)
     # A version of llvmlite that does not fit raises the last three.
     except (DCNRError, RuntimeError, AttributeError, TypeError) as error:

@@ -8,10 +8,11 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final
 
+from dcnr.kernels.binding import blocks
 from dcnr.kernels.language import LANES
-from dcnr.qlora.backend import Workspace, reserve
 from dcnr.qlora.compiler import Arena, Arenas
 from dcnr.qlora.plan import Plan
+from dcnr.qlora.workspace import Workspace, reserve
 
 _PLANS_MOST: Final = 8
 """Number of plans that a slot keeps. One takes some megabytes, and some tenths of a second to compile."""
@@ -33,7 +34,7 @@ class Planner:
         self, compile_plan: Callable[[int, Arenas, Collection[int]], Plan], most_tokens: int, workspace: Workspace
     ) -> None:
         """``compile_plan`` takes the capacity in tokens, the arenas, and the kernel groups that keep their activations."""
-        self._compile, self._most_bands = compile_plan, -(-most_tokens // LANES)
+        self._compile, self._most_bands = compile_plan, blocks(most_tokens, LANES)
         # All buffers grow in proportion to the capacity, so a plan for one band of tokens measures them.
         sizes = Arenas()
         self._group_bytes = compile_plan(LANES, sizes, ()).group_bytes
@@ -46,7 +47,7 @@ class Planner:
         """Returns a plan for ``tokens`` tokens. Its slot takes at most ``spare_bytes`` more than the checkpoints of the longest microbatch."""
         # Four capacities per doubling waste little memory, and need few plans.
         step = 1 << max((tokens // LANES).bit_length() - 3, 0)
-        bands = min(-(-tokens // (step * LANES)) * step, self._most_bands)
+        bands = min(blocks(tokens, step * LANES) * step, self._most_bands)
         allowed_bytes = self._most_bands * self._checkpoint_bytes + spare_bytes
         kept, size_bytes = set(), bands * self._checkpoint_bytes
         for group, group_bytes in self._group_bytes.items():

@@ -11,9 +11,10 @@ from typing import Any
 
 import numpy as np
 
+from dcnr.compute.program import SegmentOutputs
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.inference.compiler import Backend, Compiler, LoRAPair, Weights
+from dcnr.inference.compiler import Compiler, Weights
 from dcnr.kernels.binding import NDArray
 from dcnr.model.int8_memory import LOGITS_ROWS
 from dcnr.model.lora import INT8
@@ -21,12 +22,12 @@ from dcnr.model.network import Network, Segment
 from dcnr.model.positions import declared_length
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.qlora.adapters import AdapterBuffers, Adapters
-from dcnr.qlora.backend import Workspace
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.compiler import Arenas, Microbatch, TrainingCompiler
 from dcnr.qlora.loss import Loss
 from dcnr.qlora.plan import Plan
 from dcnr.qlora.planner import Planner, Slot
+from dcnr.qlora.workspace import Workspace
 from dcnr.session.dataset import IGNORED_TARGET
 
 Gradients = tuple[tuple[NDArray, ...], dict[VNodeId, dict[str, NDArray]]]
@@ -45,25 +46,22 @@ class OpenMicrobatch:
     adapters: Adapters
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Forwarded:
-    """Result of a forward pass, with the fields of :class:`dcnr.pnode.tasks.ForwardDone` as arrays."""
-
-    outputs: tuple[NDArray, ...]
-    losses: tuple[float, ...]
-    correct: tuple[tuple[int, ...], ...]
-    squares: tuple[tuple[str, float], ...]
-    saved: OpenMicrobatch | Gradients | None
-    """The argument of the backward pass. A segment that waits for no gradients has run it already, which frees the activations."""
-
-
 class KernelProgram:
     """A segment of a model with an int8 base. Any thread may call it; one pass runs at a time. Methods raise :class:`ComputeError`."""
 
     def __init__(self, network: Network, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
         self._network, self._segment, self._workspace = network, segment, workspace
         self._adapters = AdapterBuffers(network, segment)
-        self._common = _compiler_fields(network, base, workspace.backend, self._adapters.pairs)
+        self._common: dict[str, Any] = {
+            "backend": workspace.backend,
+            "format": WEIGHT_FORMATS[INT8],
+            "weights": Weights(network, base.others),
+            "matrices": base.matrices,
+            "kv_cache": None,
+            "context": declared_length(network.definition),
+            "adapters": self._adapters.pairs,
+        }
+        """The arguments that all compilers of the segment share."""
         self._planners: dict[tuple[int, bool], Planner] = {}
         """The planner for each number of examples, with and without training."""
         self._loss: Loss | None = None
@@ -81,11 +79,12 @@ class KernelProgram:
         top_k: int = 0,
         spare_bytes: int = 0,
         check: Callable[[], None] = lambda: None,
-    ) -> Forwarded:
+    ) -> SegmentOutputs:
         """Runs the forward pass of a microbatch, with the arguments of :meth:`dcnr.compute.segment_program.SegmentProgram.forward`.
 
         A mapping in ``adapters`` must not change: new weights come in a new one. ``spare_bytes``: the memory in which activations may be
-        kept instead of being recomputed. ``check`` is called between kernel groups, and may raise to abort the pass.
+        kept instead of being recomputed. ``check`` is called between kernel groups, and may raise to abort the pass. A segment that waits
+        for no gradients runs its backward pass at once, which frees the activations, and saves the result.
         """
         segment = self._segment
         entering, columns = inputs[: len(segment.in_edges)], inputs[len(segment.in_edges) :]
@@ -117,8 +116,9 @@ class KernelProgram:
                 planner.give_back(slot)
             else:
                 saved = opened if segment.grads_in else self._backward(opened, (), check)
-        return Forwarded(
+        return SegmentOutputs(
             outputs=outputs,
+            results=(),
             losses=tuple(loss for loss, _ in scores),
             correct=tuple(correct for _, correct in scores),
             squares=tuple(microbatch.squares.items()),
@@ -176,9 +176,7 @@ class KernelProgram:
         Only a whole model leaves out the padding of the shorter ones, whose gradients are zero, unless a metric counts its activations.
         """
         if tokens is None:
-            return np.ones(
-                (len(entering[-1]), min(entering[-1].shape[1], declared_length(self._network.definition))), bool
-            )
+            return np.ones(entering[-1].shape[:2], bool)[:, : declared_length(self._network.definition)]
         used = ~self._is_padding(tokens)
         used[:, 0] = True
         used = used[:, : np.flatnonzero(used.any(axis=0))[-1] + 1]
@@ -187,21 +185,6 @@ class KernelProgram:
         used |= targets[:, : used.shape[1]] != self._compiled_loss().ignored
         present: NDArray = np.logical_or.accumulate(used[:, ::-1], axis=1)[:, ::-1]
         return present
-
-
-def _compiler_fields(
-    network: Network, base: FrozenBase, backend: Backend, adapters: Mapping[VNodeId, Sequence[LoRAPair]]
-) -> dict[str, Any]:
-    """The arguments that all compilers of a segment share."""
-    return {
-        "backend": backend,
-        "format": WEIGHT_FORMATS[INT8],
-        "weights": Weights(network, base.others),
-        "matrices": base.matrices,
-        "kv_cache": None,
-        "context": declared_length(network.definition),
-        "adapters": adapters,
-    }
 
 
 def _compile_plan(

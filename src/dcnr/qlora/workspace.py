@@ -8,12 +8,6 @@ import weakref
 
 from dcnr.inference.compiler import Backend
 from dcnr.kernels.packing import prefer_huge_pages
-from dcnr.kernels.target import NATIVE, find_target
-
-
-def training_backend(threads: int, target_name: str = NATIVE) -> Backend:
-    """Returns the kernels for a target. Raises the errors of :func:`~dcnr.kernels.target.find_target`."""
-    return Backend(target=find_target(target_name), threads=threads)
 
 
 def reserve(size_bytes: int) -> mmap.mmap:
