@@ -16,6 +16,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
 from dcnr.model.int8_memory import WORKER_BYTES
+from dcnr.planning.candidates import usable
 from dcnr.roles import kernel_process
 from dcnr.runtime import process_worker
 from dcnr.runtime.supervisor import Child
@@ -114,6 +115,10 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         following.suspend()
         assert pnode.process.poll() is None
         assert list(pnode.home.rglob("*.packed")) == [packed]
+        # A plan counts the replica's packed weights and spare KV cache as free, as placement does.
+        (node,) = (node for node in client.nodes() if node.descriptor.peer == pnode.peer)
+        (plain,), (sharing,) = usable([node]), usable([node], run.info().network)
+        assert sharing.memory_bytes - plain.memory_bytes > node.servings[0].spare_bytes > 0
         assert_bits_of_the_oracle(client, run)
 
 

@@ -149,6 +149,8 @@ def plan(
         check_orchestrator(status)
     adapters, why = with_base_precision(recipe, source.written, status, infos)
     chosen = replace(chosen, lora=adapters)
+    if infos and replace(recipe, lora=adapters).int8_base:
+        candidates = tuple(usable(infos, source.written.id))
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
     more = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}

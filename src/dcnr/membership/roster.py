@@ -312,14 +312,18 @@ class Roster(dict[PeerId, Node]):
         gets the packed weights that others have mapped, and the spare KV caches of replicas."""
         others = sum(size for owner, size in node.reserved.items() if owner != session)
         if network is not None and network.int8_base:
-            others -= self.packed_bytes(node, network.id, session) + sum(each.spare_bytes for each in node.servings)
+            others -= reclaimable_bytes(node, network.id, session)
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
 
-    def packed_bytes(self, node: Node, network: NetworkId, user: str | None) -> int:
-        """Bytes of a model's packed weights that others than ``user`` have reserved on a PNode. It checks whether they are the same."""
-        return max(
-            (each.size_bytes for each in node.packed if each.network == network and each.user != user), default=0
-        )
+
+def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, user: str | None) -> int:
+    """Bytes of a model's packed weights that others than ``user`` have reserved on a PNode. It checks whether they are the same."""
+    return max((each.size_bytes for each in node.packed if each.network == network and each.user != user), default=0)
+
+
+def reclaimable_bytes(node: Node | m.NodeInfo, network: NetworkId, session: SessionId | None) -> int:
+    """The reserved bytes of a PNode that training on an int8 base can use: the model's packed weights, and spare KV caches."""
+    return packed_bytes(node, network, session) + sum(each.spare_bytes for each in node.servings)
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:

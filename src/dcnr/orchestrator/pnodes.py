@@ -419,6 +419,7 @@ class PNodes:
             untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,
             servings=node.servings,
+            packed=node.packed,
             contributions=tuple(
                 state
                 for owner in self.sessions.owners.values()

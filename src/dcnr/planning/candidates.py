@@ -9,7 +9,8 @@ from pathlib import Path
 import yaml
 
 from dcnr.errors import UsageError
-from dcnr.ids import PeerId
+from dcnr.ids import NetworkId, PeerId
+from dcnr.membership.roster import reclaimable_bytes
 from dcnr.model.file_encoding import decoded
 from dcnr.model.invisible import cleaned
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, candidate
@@ -105,6 +106,11 @@ def unfit_reason(info: NodeInfo) -> str:
     return "it is paused, drained or about to end: nothing is placed on it" if info.leaving else ""
 
 
-def usable(nodes: Iterable[NodeInfo]) -> list[Candidate]:
-    """The PNodes on which a session can be placed, with their free memory."""
+def usable(nodes: Iterable[NodeInfo], int8_base: NetworkId | None = None) -> list[Candidate]:
+    """The PNodes on which a session can be placed, with their free memory. ``int8_base``: the model on whose int8 weights it trains."""
+    if int8_base is not None:
+        nodes = [
+            replace(info, memory_free_bytes=info.memory_free_bytes + reclaimable_bytes(info, int8_base, None))
+            for info in nodes
+        ]
     return [as_candidate(info) for info in nodes if not unfit_reason(info)]

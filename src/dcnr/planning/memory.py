@@ -51,11 +51,11 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
     """Describes whether the PNodes have the memory to serve a model, and to train it with and without LoRA, with the defaults of ``dcnr train``."""
     written = analyse(definition)
     candidates = usable(nodes)
-    free = sorted(candidate.memory_bytes for candidate in candidates)
 
     def training(recipe: Recipe, how: str) -> str:
         run = rewritten(written, (*TRAINING, *recipe.rewrites))
-        problem = placement_problem(written, run, recipe, candidates)
+        problem = placement_problem(written, run, recipe, usable(nodes, written.id if run.int8_base else None))
+        free = [candidate.memory_bytes for candidate in problem.candidates]
         everything = tuple(run.vnodes)
         need = updating_bytes(problem, everything) if recipe.gradient_bits else need_of(problem, everything, 1)
         if free and need_of(problem, everything, 1) > sum(free):

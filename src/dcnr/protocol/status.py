@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import PeerId
 from dcnr.protocol.base import Message
 from dcnr.protocol.data_parallel import ContributorState
-from dcnr.protocol.heartbeats import ServingState
+from dcnr.protocol.heartbeats import PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
 
 
@@ -55,6 +55,8 @@ class NodeInfo(Message):
     """FLOPs that the PNode has spent on finished steps, as counted by this orchestrator since its start, regardless of audits."""
     idle: str = ""
     """Why unfinished sessions do not use the PNode, as far as that is known."""
+    packed: tuple[PackedWeights, ...] = ()
+    """The packed int8 weights that are reserved on the PNode."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dcnr.ids import NetworkId, PeerId
-from dcnr.membership.roster import Node
+from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.lora import INT8
@@ -50,7 +50,7 @@ class ReplicaNeeds:
     def free_on(self, node: Node, effects: Effects) -> int:
         """The memory that a PNode has for the replica, including packed weights that it would share with training."""
         shares = self.format.name == INT8 and not self.lora
-        mapped = effects.nodes.packed_bytes(node, self.network, self.serving) if shares else 0
+        mapped = packed_bytes(node, self.network, self.serving) if shares else 0
         return effects.nodes.free_bytes(node, None) + mapped
 
     def longest_on(self, node: Node) -> int:
