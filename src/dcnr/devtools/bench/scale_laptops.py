@@ -45,7 +45,7 @@ SPEEDUP_GOALS = {None: 2.0, 32: 4.0}
 
 def measure(definition: Definition, laptops: int) -> Iterator[Figure]:
     """Yield the time of so many ``laptops`` that have the base model, their speedups, and the largest error of the plans."""
-    errors = {}
+    errors: dict[str, float] = {}
     for batch_size, goal in SPEEDUP_GOALS.items():
         times = {count: minutes(definition, count, batch_size) for count in (1, laptops)}
         label = f"batch_{batch_size or 'default'}"
