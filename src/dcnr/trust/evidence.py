@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import NetworkId, PeerId, Sha256, VNodeId, sha256_of
@@ -25,9 +25,6 @@ from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
 from dcnr.trust.sums import WrongSum
-
-if TYPE_CHECKING:
-    from mmap import mmap
 
 EVIDENCE = "evidence"
 """Signature purpose (domain separator) of the description of evidence."""
@@ -242,7 +239,17 @@ def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
     return b"".join((sealed, b"\n", json_bytes(list(map(len, contents))), b"\n", *contents))
 
 
-def from_file(data: bytes | mmap, verify: Verify) -> tuple[VerifiedEvidence, Mapping[Sha256, bytes]]:
+class FileContent(Protocol):
+    """The bytes of a file, which may be mapped."""
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, part: slice, /) -> bytes: ...
+
+    def find(self, wanted: bytes, start: int, /) -> int: ...
+
+
+def from_file(data: FileContent, verify: Verify) -> tuple[VerifiedEvidence, Mapping[Sha256, bytes]]:
     """Reads an evidence file, which has either all objects that the description names or none. They stay in ``data`` until they are used.
     Raises :class:`ProtocolError` like :func:`open_sealed`, and :class:`CorruptObject` for a damaged object."""
     sealed, start = _line(data, 0)
@@ -266,7 +273,7 @@ def from_file(data: bytes | mmap, verify: Verify) -> tuple[VerifiedEvidence, Map
     return opened, objects
 
 
-def _line(data: bytes | mmap, start: int) -> tuple[bytes, int]:
+def _line(data: FileContent, start: int) -> tuple[bytes, int]:
     """Returns the line that begins at ``start``, and the start of the next one."""
     end = data.find(b"\n", start)
     return (data[start:], len(data)) if end < 0 else (data[start:end], end + 1)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import ComputeError, Refused
+from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.orchestrator.placement.numeric_classes import is_portable, offered_classes
@@ -25,7 +26,6 @@ from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compar
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
-    from dcnr.ids import VNodeId
     from dcnr.session.checkpoint import CheckpointManifest
 
 
@@ -61,6 +61,11 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
     }
     # A checkpoint may soon be deleted, but the release stays.
     early = {vnode: download(manifest, vnode) for vnode, manifest in sources.items() if vnode not in frozen}
+
+    def base_object(name: str) -> bytes:
+        vnode = VNodeId(name)
+        return early[vnode] if vnode in early else download(sources[vnode], vnode)
+
     threads, portable = _settings_of(net, planned.numeric_class, record)
     return RecordedSteps(
         session=files.session,
@@ -70,9 +75,7 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
         threads=threads,
         portable=portable,
         base_step=planned.base_step,
-        base_objects=OnDemand(
-            sources, lambda vnode: early[vnode] if vnode in early else download(sources[vnode], vnode)
-        ),
+        base_objects=OnDemand(sources, base_object),
         states={
             step: {vnode: stored.sha256 for vnode, stored in manifest.states.items()}
             for step, manifest in manifests.items()
