@@ -393,6 +393,19 @@ def test_an_evaluation_adds_up_the_losses_that_it_asked_for() -> None:
     assert {tickets.top_k for tickets in bench.tickets} == {0}, "a squared error has no accuracy"
 
 
+def test_an_evaluation_that_takes_longer_than_its_tickets_live_renews_them() -> None:
+    bench, limits = Bench(network=with_a_cost()), Limits()
+    bench.serving.evaluate(bench.owner, Base(), 8, lambda _: None, 0)
+    bench.settle()
+    newest = dict(bench.opened)
+    for share, expected in ((0.3, {}), (0.4, newest), (0.5, {}), (0.8, newest)):
+        bench.opened.clear()
+        bench.effects.now = Instant(share * limits.serving_ttl_s)
+        bench.serving.expire()
+        bench.settle()
+        assert dict(bench.opened) == expected
+
+
 def test_an_accuracy_is_the_share_of_all_valid_targets() -> None:
     bench = Bench(network=a_classifier())
     found = bench.evaluate(lambda step: 0.5, lambda step: (1, 2) if step == 3 else (0, 1))

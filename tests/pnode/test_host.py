@@ -248,6 +248,13 @@ def test_a_serving_instance_that_frames_reach_lives_and_an_idle_one_ends(lab: La
     assert lab.receive(serving_frame(lab, 5)).status is FrameStatus.NO_TICKET
 
 
+def test_a_repeated_ticket_keeps_a_serving_instance_that_waits_for_a_slow_stage(lab: Lab) -> None:
+    for _ in range(3):
+        lab.accept(serving_tickets())
+        lab.wait(100.0)
+    assert lab.receive(serving_frame(lab, 1)).status is FrameStatus.ACCEPTED
+
+
 def test_a_serving_neighbour_that_has_dropped_its_ticket_is_reported_once() -> None:
     lab = Lab().link()
     lab.link(OTHER)

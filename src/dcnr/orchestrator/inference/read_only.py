@@ -69,7 +69,7 @@ class ReadOnlyPlacement(ABC):
         self.unticketed: set[PeerId] = set()
         """Hosts that have not accepted their tickets yet."""
         self.ready = self.closed = False
-        self.used_at = self.effects.now
+        self.used_at = self._renewed_at = self.effects.now
         self.newest_step = self.done_step = 0
         """The newest microbatch that was started, and the one up to which all are done. Here each microbatch counts as a step."""
         self.waiting: dict[int, set[int]] = {}
@@ -281,6 +281,16 @@ class ReadOnlyPlacement(ABC):
             if peer in messages:
                 self.effects.send(peer, messages[peer])
 
+    def renew(self) -> None:
+        """Repeats the newest open microbatch now and then, so that hosts keep their tickets while a download or a forward pass takes longer than
+        their time to live. A host that has dropped its ticket refuses it. A middle stage, which has none, gets its ticket again."""
+        if not self.waiting or self.effects.now - self._renewed_at < self.effects.limits.serving_ttl_s / 3:
+            return
+        self._renewed_at = self.effects.now
+        for peer in sorted(self.hosts):
+            opened = [messages[peer] for messages in self.opened.values() if peer in messages]
+            self.effects.send(peer, opened[-1] if opened else self._tickets(peer))
+
     def lose(self, reason: str) -> None:
         self.close()
         self._on_lost(reason)
@@ -315,6 +325,8 @@ class ReadOnlyPlacement(ABC):
         """Opens a microbatch of the given ``tensors``, or else of the validation examples with the indexes ``rows``."""
         record, definition = self.source.record, self.network.definition
         self.newest_step += 1
+        if not self.waiting:
+            self._renewed_at = self.effects.now
         columns: dict[PeerId, dict[str, None]] = {}
         for entry in definition.inputs:
             if entry.node_id in self.locations:

@@ -155,7 +155,9 @@ class Serving:
             placement.cancel(request)
 
     def expire(self) -> None:
-        """Withdraws placements that were unused for half their time to live. Hosts drop them after the full time."""
+        """Withdraws placements that were unused for half their time to live. Hosts drop them after the full time, so busy ones are renewed."""
+        for each in self._placements.values():
+            each.renew()
         for placement in self._queues():
             if not placement.queue and self._effects.now - placement.used_at > self._effects.limits.serving_ttl_s / 2:
                 placement.close()

@@ -151,6 +151,7 @@ class Hosts(dict[SessionId, Host]):
         old = self.get(tickets.session)
         if old is not None:
             if old.instance == tickets.instance and old.epoch == tickets.epoch:
+                self.used(old)
                 if old.accepted:
                     self._answer(peer, tickets)
                 return
