@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,6 +38,8 @@ from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.int8_memory import WORKER_BYTES, packed_bytes
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
 from dcnr.pnode import tasks
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.tasks import NO_KERNELS
@@ -103,7 +106,8 @@ class Model:
             time_to_live_s=600.0,
             context=8192,
         )
-        self.adapter = replace(self.base, serving="adapter", states=tuple(refs.values()))
+        rewrites = (*self.base.rewrites, RECIPE.lora.rewrite)
+        self.adapter = replace(self.base, serving="adapter", states=tuple(refs.values()), rewrites=rewrites)
 
 
 def refusal(lab, message):
@@ -136,6 +140,7 @@ def test_training_evaluation_and_serving_fit_a_laptop(name, gib, order):
 def test_an_adapter_release_has_a_packed_file_of_its_own():
     lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
     assert not refusal(lab, model.adapter)
+    assert not lab.heartbeat().packed, "orchestrators would take its file for the base's"
     assert "are free" in refusal(lab, model.updater)
     assert not lab.take(StopServing), "a refused ticket leaves the replica alone"
 
@@ -165,6 +170,26 @@ def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_
     assert after.context >= 1024
     lab.do(Served(serving="base", state="ready"))
     assert lab.heartbeat().servings[0].state == "ready"
+
+
+@pytest.mark.parametrize(("first", "shares"), [("base", False), ("updater", True)])
+def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_another_version(first, shares):
+    lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
+    assert not refusal(lab, getattr(model, first))
+    heartbeat = lab.heartbeat()
+    node = SimpleNamespace(servings=heartbeat.servings, packed=heartbeat.packed)
+    need = ReplicaNeeds(
+        serving="another",
+        model="",
+        size_bytes=0,
+        flops=0,
+        format=WEIGHT_FORMATS["int8"],
+        node_types=frozenset(),
+        memory=None,
+        network=model.network.id,
+    )
+    full = SimpleNamespace(nodes=SimpleNamespace(free_bytes=lambda node, session: 0))
+    assert need.free_on(node, full) == shares * packed_bytes(model.network)
 
 
 def downloaded(lab):

@@ -316,14 +316,16 @@ class Roster(dict[PeerId, Node]):
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
 
 
-def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, user: str | None) -> int:
-    """Bytes of a model's packed weights that others than ``user`` have reserved on a PNode. It checks whether they are the same."""
-    return max((each.size_bytes for each in node.packed if each.network == network and each.user != user), default=0)
+def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collection[str | None]) -> int:
+    """Bytes of a model's packed weights that sessions and replicas, except the ``ignored`` ones, have reserved on a PNode. They may be
+    those of another release, which only the PNode notices."""
+    files = (each for each in node.packed if each.network == network and each.user not in ignored)
+    return max((each.size_bytes for each in files), default=0)
 
 
 def reclaimable_bytes(node: Node | m.NodeInfo, network: NetworkId, session: SessionId | None) -> int:
     """The reserved bytes of a PNode that training on an int8 base can use: the model's packed weights, and spare KV caches."""
-    return packed_bytes(node, network, session) + sum(each.spare_bytes for each in node.servings)
+    return packed_bytes(node, network, [session]) + sum(each.spare_bytes for each in node.servings)
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:

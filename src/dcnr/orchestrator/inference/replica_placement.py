@@ -50,7 +50,8 @@ class ReplicaNeeds:
     def free_on(self, node: Node, effects: Effects) -> int:
         """The memory that a PNode has for the replica, including packed weights that it would share with training."""
         shares = self.format.name == INT8 and not self.lora
-        mapped = packed_bytes(node, self.network, self.serving) if shares else 0
+        # Other replicas of the model have other weights.
+        mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if shares else 0
         return effects.nodes.free_bytes(node, None) + mapped
 
     def longest_on(self, node: Node) -> int:

@@ -13,7 +13,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import InferenceMemory, max_context, memory
 from dcnr.model.kv_cache_support import why_no_kv_cache
-from dcnr.model.lora import INT8
+from dcnr.model.lora import INT8, is_lora
 from dcnr.model.memory import mb
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
@@ -208,11 +208,9 @@ class LocalReplicas:
         if not reason:
             longest = min(message.context or declared_length(network.definition), max_context(network))
             needs = model.needs = memory(network, message.precision, limits, own, message.positions, longest)
-            if message.precision == INT8 and not message.parts:
-                objects, size_bytes = (
-                    frozenset(ref.sha256 for ref in message.states),
-                    needs.fixed - limits.serving_overhead_bytes,
-                )
+            if message.precision == INT8 and not message.parts and not any(map(is_lora, message.rewrites)):
+                objects = frozenset(ref.sha256 for ref in message.states)
+                size_bytes = needs.fixed - limits.serving_overhead_bytes
                 model.packed = PackedFile(network=network.id, objects=objects, size_bytes=size_bytes)
             least = needs.fixed + needs.least
             if least > self._hosts.free_bytes(model.packed) and self._hosts.contributors is not None:
@@ -233,9 +231,8 @@ class LocalReplicas:
         self._free(model)
         model.cache_bytes = needs.cache_bytes(free_bytes)
         model.context = needs.longest if message.positions else needs.context(free_bytes)
-        if (
-            not message.parts or message.parts[0].host.peer == self._peer
-        ):  # The first pipeline stage computes the token masks.
+        # The first pipeline stage computes the token masks.
+        if not message.parts or message.parts[0].host.peer == self._peer:
             beyond = free_bytes - needs.fixed - needs.least
             model.parser_bytes = min(self._limits.parser_extra_bytes, int(_PARSER_SHARE * beyond))
         model.reserved_bytes = needs.fixed + model.cache_bytes + model.parser_bytes
