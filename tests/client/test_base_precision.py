@@ -7,14 +7,16 @@ import pytest
 
 from dcnr.client.base_precision import with_base_precision
 from dcnr.errors import UsageError
+from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.session.recipe import FEATURES, Optimizer, Recipe
 from tests.orchestrator.test_int8_base import MODEL, new, old
 
 RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))
 CURRENT, OLDER = SimpleNamespace(features=tuple(FEATURES)), SimpleNamespace(features=())
 HALF = analyse(replace(MODEL.definition, precision="bf16"))
+WIDE_HEAD = analyse(templates.gpt(layers=1, dim=4098, heads=1, vocab=8, context=4).definition())
 
 
 @pytest.mark.parametrize(
@@ -25,6 +27,7 @@ HALF = analyse(replace(MODEL.definition, precision="bf16"))
         ("mixed", MODEL, CURRENT, [new("a")], "float32, because exact is mixed"),
         ("portable", MODEL, CURRENT, [new("a")], "float32, because exact is portable"),
         ("best", HALF, CURRENT, [new("a")], "float32, because VNode"),
+        ("best", WIDE_HEAD, CURRENT, [new("a")], "float32, because VNode"),
         ("best", MODEL, OLDER, [new("a")], "float32, because the orchestrator is too old"),
         ("best", MODEL, CURRENT, [new("a"), old("b"), old("c")], "float32, because 2 older PNodes"),
     ],
@@ -33,6 +36,11 @@ def test_the_choice_and_its_reason(exact, model, status, nodes, said):
     lora, why = with_base_precision(replace(RECIPE, exact=exact), model, status, nodes)
     assert why.startswith(said)
     assert lora == LoRA(4, base_precision=said.partition(",")[0])
+
+
+def test_muon_in_bfloat16_keeps_the_float32_base():
+    recipe = replace(RECIPE, optimizer=Optimizer(kind="muon", muon_dtype="bfloat16"))
+    assert replace(recipe, lora=with_base_precision(recipe, MODEL)[0]).base_precision == "float32"
 
 
 @pytest.mark.parametrize("lora", [None, LoRA(base_precision="int8"), LoRA(base_precision="float32")])

@@ -32,6 +32,8 @@ def with_base_precision(
         return recipe.lora, ""
     if recipe.exact in (PORTABLE, MIXED):
         reason = f"exact is {recipe.exact}"
+    elif (recipe.optimizer.kind, recipe.optimizer.muon_dtype) == ("muon", "bfloat16"):
+        reason = "muon_dtype is bfloat16"
     elif status is not None and LORA_INT8 not in status.features:
         reason = _OLDER_ORCHESTRATOR
     else:

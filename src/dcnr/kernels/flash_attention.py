@@ -31,11 +31,10 @@ from dcnr.kernels.language import (
     zeros,
 )
 from dcnr.kernels.tiles import gemm, transpose
+from dcnr.model.int8_base import LARGEST_HEAD
 
 _CHUNK: Final = 96
 """Number of positions that are streamed at a time. The online softmax depends on it."""
-_LARGEST_HEAD: Final = 4096
-"""Bound on the head size, at which a block takes 2 MiB of the thread's stack."""
 _TYPICAL_LENGTH: Final = 256
 _LOWEST: Final = -3e38
 """The maximum of no scores. It is finite, so that a chunk that lies outside a query's window gives no NaN."""
@@ -46,7 +45,7 @@ def _attention(units: str, **signature: str) -> Callable[[Callable[..., None]], 
         units=units,
         cost=lambda sizes: 4 * _TYPICAL_LENGTH * sizes["heads"] * sizes["size"],
         requires=lambda sizes: (
-            sizes["heads"] % sizes["kv_heads"] == 0 and sizes["size"] <= _LARGEST_HEAD and 0 < sizes["window"] < 2**31
+            sizes["heads"] % sizes["kv_heads"] == 0 and sizes["size"] <= LARGEST_HEAD and 0 < sizes["window"] < 2**31
         ),
         q="f32[rows, heads, size]",
         k="f32[rows, kv_heads, size]",

@@ -15,6 +15,8 @@ from dcnr.model.network import Network, VNodeInfo, required_group
 INT8_CLASS: Final = "431a193dd88c6a53a8239d2344d8c9a717214946327fb458f698474292302d19"
 """The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
 FUSED_HEAD: Final = "tied_lm_head_ce"
+LARGEST_HEAD: Final = 4096
+"""Bound on the size of an attention head, at which a block of the attention kernels takes 2 MiB of the thread's stack."""
 
 
 def why_no_int8_base(network: Network) -> str:
@@ -43,6 +45,8 @@ def _why_no_backward(info: VNodeInfo) -> str:
     dtypes = {spec.dtype for spec in info.outputs} | {spec.dtype for spec in info.parameters}
     if other := dtypes - {"float32"}:
         return f"computes in {min(other)}, and the kernels in float32"
+    if isinstance(size := info.settings.get("head_dim"), int) and size > LARGEST_HEAD:
+        return f"has heads of size {size}, and the kernels take at most {LARGEST_HEAD}"
     return why_mixes_positions(info)
 
 
