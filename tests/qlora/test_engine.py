@@ -16,7 +16,6 @@ from dcnr.compute.executor import TorchExecutor
 from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.errors import ComputeError
 from dcnr.model import templates
-from dcnr.model.analysis import analyse
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.misbehaving import Lie, Tampering
 from dcnr.pnode.data_parallel import tasks as t
@@ -101,7 +100,7 @@ def test_the_vnodes_of_a_stage_share_a_base_that_is_freed_with_the_last(tmp_path
     stages = Stages(session, ENGINES)
     for vnode, _ in files:
         stages.table.release(stages.states[vnode])
-        given = {"network": session.network, "recipe": RECIPE, "written": analyse(MODEL), "files": files}
+        given = {"network": session.network, "recipe": RECIPE, "files": files}
         stages.states[vnode] = stages.execute(tasks.Load(vnode=vnode, source=None, training=True, **given)).state
     assert len({stages.table.get(stages.states[vnode]).published[0].packed for vnode, _ in files}) == 1
     assert stages.trained() == Stages(session, ENGINES).trained()

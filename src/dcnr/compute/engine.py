@@ -21,7 +21,7 @@ class Engine(Protocol):
     def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         """Packs one frozen VNode's state object in memory; ``None`` = its initial values."""
 
-    def mapped(self, written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> object:
+    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> object:
         """Maps the packed file of the frozen VNodes whose objects are ``files`` in the weight cache. Equal ``files`` share one mapping.
         A file larger than ``most_bytes`` is not written, and the weights stay in memory."""
 

@@ -80,8 +80,7 @@ class TorchExecutor:
         self._loaded = True
         network, recipe, vnode = task.network, task.recipe, task.vnode
         if task.files:
-            assert task.written is not None
-            packed = self._engines().mapped(task.written, network, dict(task.files), self._disk_bytes())
+            packed = self._engines().mapped(network, dict(task.files), self._disk_bytes())
             state = VNodeState(network, recipe, vnode, {}, packed)
         else:
             source = None if task.source is None else self._table.get(task.source)

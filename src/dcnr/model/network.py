@@ -123,7 +123,7 @@ class Network:
     int8_base: bool = False
     """Whether the native kernels compute the model, on the packed int8 form of its frozen weights (:mod:`dcnr.model.int8_base`)."""
     written: Definition | None = field(default=None, repr=False, compare=False)
-    """With an int8 base, the model as in its file, from which another process rebuilds this one by ``rewrites``."""
+    """With an int8 base, the model as in its file, which names the packed weights. Another process applies ``rewrites`` to it."""
     trims_padding: bool = False
     """Whether a microbatch ends with its longest example (:mod:`dcnr.compute.padding`), so that tensors may be shorter than declared."""
 

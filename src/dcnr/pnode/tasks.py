@@ -35,8 +35,6 @@ class Load:
     """Whether to take only the object's weights, with a fresh optimizer state: the object may come from another session."""
     hashes: bool = False
     """Whether to return the hash that the loaded state would have as a stored object, for the host's receipts."""
-    written: Network | None = None
-    """With ``files``, the model as in its file, from which the name of the packed weights follows."""
     files: tuple[tuple[VNodeId, str], ...] = ()
     """For a frozen VNode of an int8 base, in place of ``source``: the paths in the weight cache of all frozen VNodes of its stage."""
 

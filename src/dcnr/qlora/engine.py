@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -15,6 +15,7 @@ from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend
+from dcnr.model.analysis import analyse
 from dcnr.model.network import Network, Segment
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.program import KernelProgram
@@ -44,10 +45,12 @@ class KernelEngine:
         base.add(vnode, source, seed)
         return _Packed(base=base)
 
-    def mapped(self, written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
+    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
         key = network.id, network.rewrites, frozenset(files.items())
         if (packed := self._mapped.get(key)) is None:
-            packed = self._mapped[key] = _Packed(base=FrozenBase.mapped(written, network, files, most_bytes))
+            assert network.written is not None
+            base = FrozenBase.mapped(analyse(network.written), network, files, most_bytes)
+            packed = self._mapped[key] = _Packed(base=base)
         return packed
 
 
@@ -83,14 +86,7 @@ class _Program:
         program = self._bound(parameters)
         adapters = {vnode: parameters[vnode].weights for vnode in self._adapters}
         done = program.forward(adapters=adapters, inputs=[np.asarray(each) for each in inputs], **options)
-        return SegmentOutputs(
-            outputs=tuple(done.outputs),
-            results=(),
-            losses=tuple(done.losses),
-            correct=tuple(done.correct),
-            squares=tuple(done.squares),
-            saved=None if done.saved is None else (program, done.saved),
-        )
+        return replace(done, saved=None if done.saved is None else (program, done.saved))
 
     def backward(
         self,

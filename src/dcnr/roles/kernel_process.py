@@ -95,7 +95,7 @@ class KernelProcess:
     def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         raise ComputeError(f"the frozen weights of VNode {vnode} are not in the weight cache", vnode)
 
-    def mapped(self, written: Network, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Remote:
+    def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Remote:
         child, key = self.running(), (network.id, network.rewrites, frozenset(files.items()))
         if (base := child.bases.get(key)) is None:
             base = _Remote(child)
@@ -144,6 +144,10 @@ def _described(network: Network) -> tuple[bytes, tuple[str, ...]]:
     return canonical_json(network.written), network.rewrites
 
 
+def _rebuilt(definition: bytes, rewrites: Sequence[str]) -> Network:
+    return rewritten(analyse(from_canonical_json(definition)), rewrites)
+
+
 class _Server:
     """Runs the calls in the child process (a :class:`dcnr.runtime.ports.Executor`)."""
 
@@ -160,12 +164,10 @@ class _Server:
     def map(
         self, number: int, definition: bytes, rewrites: Sequence[str], files: Mapping[VNodeId, str], most_bytes: float
     ) -> None:
-        written = analyse(from_canonical_json(definition))
-        self._objects[number] = self._engines().mapped(written, rewritten(written, rewrites), files, most_bytes)
+        self._objects[number] = self._engines().mapped(_rebuilt(definition, rewrites), files, most_bytes)
 
     def compile(self, number: int, definition: bytes, rewrites: Sequence[str], segment: Mapping[str, Any]) -> None:
-        network = rewritten(analyse(from_canonical_json(definition)), rewrites)
-        self._objects[number] = self._engines().program(network, Segment(**segment))
+        self._objects[number] = self._engines().program(_rebuilt(definition, rewrites), Segment(**segment))
 
     def forward(
         self, program: int, bases: Mapping[VNodeId, int], adapters: Parameters, saved: int, options: Mapping[str, Any]

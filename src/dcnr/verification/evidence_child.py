@@ -52,8 +52,7 @@ class Rerun:
         record = evidence.trained()
         self._claim = claim = evidence.claim
         self._objects = objects
-        written = analyse(from_canonical_json(evidence.definition))
-        self.network = network = record.computed(written)
+        self.network = network = record.computed(analyse(from_canonical_json(evidence.definition)))
         self._microbatches, self._rows_each = record.recipe.microbatches, record.recipe.rows
         self._microbatch = 0
         self._table = CountedTable(TorchBackend())
@@ -81,7 +80,6 @@ class Rerun:
                 receipts=True,
             ),
             network=network,
-            written=written,
             recipe=record.recipe,
             me=claim.peer,
             incarnation=claim.incarnation,

@@ -31,8 +31,6 @@ from dcnr.compute.state import VNodeState
 from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.model.analysis import analyse
-from dcnr.model.graph import from_canonical_json
 from dcnr.model.network import Segment
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Objects, TensorTable
@@ -188,7 +186,7 @@ class _OpenModel:
             remote.open(task, address)
         given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
         if self.whole.network.int8_base and not loaded:
-            loaded = self._map_base(task, disk_bytes)
+            loaded = self._map_base(disk_bytes)
         for vnode in self._base if task.weights else self.whole.holders:
             if vnode not in loaded:
                 source = self._objects.read(self._session, given[vnode]) if vnode in given else None
@@ -199,14 +197,13 @@ class _OpenModel:
         for ahead in range(1 + self.delay):
             self._begin(ahead)
 
-    def _map_base(self, task: t.Open, disk_bytes: float) -> Collection[VNodeId]:
+    def _map_base(self, disk_bytes: float) -> Collection[VNodeId]:
         """Maps the int8 weights of this machine's frozen VNodes, if the weight cache has all their objects. Returns the mapped VNodes."""
         whole = self.whole
         files = {v: self._objects.cached(sha256) for v, sha256 in self._base.items() if whole.hosts[v] == HERE}
         if not files or not all(files.values()):
             return ()
-        written = analyse(from_canonical_json(task.definition.encode()))
-        packed = whole.engines().mapped(written, whole.network, files, disk_bytes)
+        packed = whole.engines().mapped(whole.network, files, disk_bytes)
         self._partitions[HERE].frozen = {v: VNodeState(whole.network, self._recipe, v, {}, packed) for v in files}
         return files
 

@@ -42,8 +42,6 @@ class Assignment:
     """The order in which the session reads its training examples, from which the next ones are prefetched."""
     from_release: bool = False
     """Whether the session began with the weights of a release."""
-    written: Network | None = None
-    """The model as in its file, by which packed weights are named."""
     spare_bytes: Callable[[], int] = lambda: 0
     """Returns the unreserved memory in which a forward pass may keep activations."""
     flows: Flows = field(default_factory=Flows)

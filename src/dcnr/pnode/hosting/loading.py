@@ -120,7 +120,6 @@ class StateLoader:
                 # A state that is never updated may be that of another session, whatever the step.
                 begin=source is not None and (base_step == 0 or constant),
                 hashes=constant and not frozen and self._receipts.wanted,
-                written=host.written,
                 files=files,
             ),
         )

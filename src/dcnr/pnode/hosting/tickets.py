@@ -79,7 +79,7 @@ class Hosts(dict[SessionId, Host]):
         self._links = links
         self._fence = fence
         self._authority = authority
-        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], tuple[Network, Network]] = {}
+        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
@@ -212,7 +212,7 @@ class Hosts(dict[SessionId, Host]):
         record = Record.from_bytes(tickets.record)
         if reason := self._authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
-        written, network = self._network(tickets, record)
+        network = self._network(tickets, record)
         if network.int8_base and self._processes.int8_failure:
             raise Refused(self._processes.int8_failure)
         # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
@@ -220,7 +220,6 @@ class Hosts(dict[SessionId, Host]):
         host: Host = kind(
             tickets=tickets,
             network=network,
-            written=written,
             spare_bytes=self.spare_bytes,
             recipe=record.recipe,
             me=self._peer,
@@ -237,8 +236,8 @@ class Hosts(dict[SessionId, Host]):
         host.reserved_bytes, host.headroom_bytes = host.needed_bytes(), host.evaluation_bytes()
         return host
 
-    def _network(self, tickets: m.Tickets, record: Record) -> tuple[Network, Network]:
-        """Returns the analyzed model of a ticket, as written and as computed. Models are cached while they are hosted."""
+    def _network(self, tickets: m.Tickets, record: Record) -> Network:
+        """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
         # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
         rewrites = for_serving(record.rewrites) if outputs else record.rewrites
@@ -249,9 +248,9 @@ class Hosts(dict[SessionId, Host]):
         if written.id != tickets.network:
             raise ValueError("the definition does not match the model's id")
         network = record.computed(written, rewrites)
-        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v[1] for h in self.values())}
-        self._networks[form] = written, network
-        return written, network
+        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v for h in self.values())}
+        self._networks[form] = network
+        return network
 
     def _make_room(self, host: Host) -> int:
         """Evicts audits and contributions if the host needs their memory, and with an int8 base shrinks the KV caches of replicas. Returns
