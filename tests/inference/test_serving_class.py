@@ -27,7 +27,7 @@ def test_each_precision_has_one_class_for_all_threads():
 
 
 def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypatch):
-    monkeypatch.setattr("dcnr.inference.layers.base._QK_EPS", 2e-6)
+    monkeypatch.setattr("dcnr.inference.layers.base_attention._QK_EPS", 2e-6)
     backend = find_backend("int8", 2)
     assert (backend.target, backend.threads) == (None, 2)
     assert "known-answer test of the family base in int8" in backend.fallback
@@ -42,6 +42,7 @@ def test_a_format_whose_dtypes_do_not_fit_its_packing_is_refused(monkeypatch, pr
 
 def test_an_llvmlite_with_another_api_leads_to_the_fallback(monkeypatch):
     monkeypatch.delattr("llvmlite.binding.create_new_module_pass_manager")
+    monkeypatch.setattr(target, "_cache_folder", None)
     monkeypatch.setattr(binding, "_compiled", binding._compiled.__wrapped__)
     assert "this version of llvmlite does not fit" in find_backend("int8", 1).fallback
 

@@ -42,17 +42,17 @@ LoraOption = Annotated[
 ]
 LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Rank of the adapters. Default: 8.")]
 LoraAlphaOption = Annotated[
-    float | None, typer.Option("--lora-alpha", help="Adapters are scaled by alpha / rank. Default: twice the rank.")
+    float | None, typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank.")
 ]
 LoraTargetsOption = Annotated[
     str,
-    typer.Option("--lora-targets", metavar="NAME,...", help="Some of q, k, v, o, up, gate and down. Default: all."),
+    typer.Option("--lora-targets", metavar="NAME,...", help="Some of q,k,v,o,up,gate,down. Default: all."),
 ]
 BasePrecisionOption = Annotated[
     str | None,
     typer.Option(
         "--base-precision",
-        help="Of the frozen weights: int8 (less memory, faster, equal bits on every CPU) or float32. Default: int8 where it can run.",
+        help="Of the frozen weights: int8 or float32. Default: int8 if possible.",
         autocompletion=lambda: list(BASE_PRECISIONS),
     ),
 ]

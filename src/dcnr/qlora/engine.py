@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -28,6 +29,7 @@ class _Packed:
 
     base: FrozenBase
     programs: dict[Hashable, KernelProgram] = field(default_factory=dict)
+    lock: threading.Lock = field(default_factory=threading.Lock)
 
 
 class KernelEngine:
@@ -66,9 +68,10 @@ class _Program:
     def _bound(self, parameters: Parameters) -> KernelProgram:
         first, *others = dict.fromkeys(parameters[vnode].packed for vnode in self._frozen) or [self._no_weights]
         key = self._network.rewrites, self._segment, *others
-        if key not in first.programs:
-            base = FrozenBase.joined(self._network, [each.base for each in (first, *others)])
-            first.programs[key] = KernelProgram(self._network, self._segment, base, self._workspace)
+        with first.lock:
+            if key not in first.programs:
+                base = FrozenBase.joined(self._network, [each.base for each in (first, *others)])
+                first.programs[key] = KernelProgram(self._network, self._segment, base, self._workspace)
         program: KernelProgram = first.programs[key]
         return program
 
