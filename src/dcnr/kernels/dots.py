@@ -72,8 +72,10 @@ def cases(count: Value, possible: Sequence[int]) -> Iterator[int]:
             yield case
 
 
-def dots(planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefetcher) -> list[Value]:
-    """Returns, for each row, its dot products with the columns of a panel as float32 [PANEL].
+def dots(
+    planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefetcher, width: int = PANEL
+) -> list[Value]:
+    """Returns, for each row, its dot products with the first ``width`` columns of a panel as float32 [width].
 
     ``planes``: [planes, ..] of int8 or int16, for rows of int16; or of fp16 or float32, for rows of float32. ``length`` is rounded up to a
     whole round through the planes.
@@ -83,10 +85,10 @@ def dots(planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefet
     assert isinstance(count, int)
     # Columns per register. If the sums of all columns do not fit into the registers, the panel is read in several passes.
     columns = target().vector_bytes // 4
-    registers = min(PANEL // columns, {1: 8, 2: 4}.get(len(rows), 2))
-    passes = PANEL // (columns * registers)
+    registers = min(width // columns, {1: 8, 2: 4}.get(len(rows), 2))
+    passes = width // (columns * registers)
     results: list[list[Value]] = [[] for _ in rows]
-    for first in range(0, PANEL, columns * registers):
+    for first in range(0, width, columns * registers):
         lanes = columns if target().x86 else columns * pair
         sums = [[Variable(zeros(I32 if integers else F32, lanes)) for _ in range(registers)] for _ in rows]
         for step in loop(0, (length + (count * pair - 1)) // (count * pair)):

@@ -100,7 +100,11 @@ def matmul(
                         _prefetch_weights(weights, scales, group, panel)
                     following = quantized[top + (band + 1) % bands, span + (band + 1) // bands]
                     tokens = quantized[top + band, span]
-                    _add_products(sums[band], tokens, tile, (high - low) * PANEL, factors * scale, following)
+                    # The last band may have so few tokens that half of its lanes suffice.
+                    needed = select(dx.size(0) - (top + band) * PANEL > PANEL // 2, PANEL, PANEL // 2)
+                    for lanes in cases(needed, (PANEL, PANEL // 2)):
+                        used = factors.pick(range(lanes)) * scale
+                        _add_products(sums[band], tokens, tile, (high - low) * PANEL, used, following)
             for band in loop(0, bands):
                 _store(dx, (top + band) * PANEL, group * GROUP, sums[band], totals[band], columns)
 
@@ -133,14 +137,14 @@ def _prefetch_weights(weights: Array, scales: Array, group: Value, panel: Value)
 
 def _add_products(sums: Array, tokens: Array, tile: Array, length: Value, factors: Value, following: Array) -> None:
     """Adds the products of a band with each input's line of ``tile``, times the tokens' ``factors``, to ``sums`` [inputs, tokens]."""
-    height = most_rows()
+    height, lanes, panel = most_rows(), factors.lanes, Array(tokens.pointer, I16, (1,))
     prefetcher = Prefetcher(Variable(following.pointer), step_bytes(I16) * height // GROUP)
     for top in loop(0, GROUP, height):
         count = select(top + height > GROUP, GROUP % height, height)
         for lines in cases(count, sorted({height, GROUP % height} - {0})):
             rows = [tile[top + line] for line in range(lines)]
-            for line, product in enumerate(dots(Array(tokens.pointer, I16, (1,)), rows, length, prefetcher)):
-                sums[top + line].store(0, sums[top + line].load(0, PANEL) + product * factors)
+            for line, product in enumerate(dots(panel, rows, length, prefetcher, lanes)):
+                sums[top + line].store(0, sums[top + line].load(0, lanes) + product * factors)
 
 
 def _store(dx: Array, top: Value, left: Value, sums: Array, totals: Array, columns: Array) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
+from typing import Final
 
 import numpy as np
 
@@ -26,6 +27,8 @@ from dcnr.qlora.compiler import Microbatch, Pool, TrainingCompiler
 
 Pass = list[Callable[[int], None]]
 """Functions that are called in order with the number of tokens."""
+_PROGRAM_COST: Final = 20_000_000_000
+"""Work after which a pass returns to Python, where it can be aborted: some tenths of a second. Each return has to wait for the GIL."""
 
 
 class Plan:
@@ -54,17 +57,16 @@ class Plan:
             infos = [info for info in infos if info is not loss and info is not head]
         groups = [list(group) for _, group in itertools.groupby(infos, lambda info: info.group)]
         forwards = [self._compile_forward(group) for group in groups]
-        self._forward = [program for operations in forwards for program in self._programs(operations)]
-        self._backward: Pass = []
+        self._forward = self._programs(forwards)
+        backwards = []
         if self._differentiable:
             self.gradients |= {edge: self._pool.take(self._shape(edge)) for edge in segment.grads_in}
             if self.loss_edge is not None:
                 self.gradients[self.loss_edge] = compiler.arenas.own.allocate(self._shape(self.loss_edge))
             for group, forward in zip(reversed(groups), reversed(forwards), strict=True):
                 backward = self._compile_backward(group)
-                self._backward += self._programs(
-                    backward if group[0].group in kept else _needed(forward, backward) + backward
-                )
+                backwards.append(backward if group[0].group in kept else _needed(forward, backward) + backward)
+        self._backward = self._programs(backwards)
 
     def forward(self, microbatch: Microbatch, check: Callable[[], None]) -> None:
         """Runs the forward pass on ``tokens`` and the entering ``values``. ``check`` is called in between, and may raise."""
@@ -88,8 +90,15 @@ class Plan:
 
     # --- compilation -----------------------------------------------------------------------------------------
 
-    def _programs(self, operations: Sequence[Operation]) -> Pass:
-        return programs(operations, self.capacity, self._compiler.backend.threads, self._compiler.backend.target)
+    def _programs(self, groups: Sequence[Sequence[Operation]]) -> Pass:
+        """Joins the operations of consecutive kernel groups into programs of about :data:`_PROGRAM_COST`."""
+        runs, cost, backend = [list[Operation]()], 0, self._compiler.backend
+        for operations in groups:
+            if cost > _PROGRAM_COST:
+                runs, cost = [*runs, []], 0
+            runs[-1] += operations
+            cost += self.capacity * sum(call.cost for call in operations if isinstance(call, Call))
+        return [program for run in runs for program in programs(run, self.capacity, backend.threads, backend.target)]
 
     def _shape(self, edge: int) -> tuple[int, ...]:
         entry = self._network.definition.edges[edge]
