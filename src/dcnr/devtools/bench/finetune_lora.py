@@ -21,12 +21,13 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.devtools.bench import finetune_quality
 from dcnr.devtools.bench.finetune_peft import baseline
-from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress, require, steps_done
+from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress, reopened, require, steps_done
 from dcnr.devtools.bench.kernel_peak import peak_macs
 from dcnr.devtools.bench.processes import JsonChild, tree_peak_bytes
 from dcnr.errors import UsageError
 from dcnr.huggingface import hub, read_pretrained
 from dcnr.ids import PeerId
+from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate
@@ -35,9 +36,7 @@ from dcnr.planning.inputs import planned_data, planned_model
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import Plan, plan_training
 from dcnr.roles.capabilities import default_memory_bytes
-from dcnr.roles.client import connect
 from dcnr.roles.serving import chosen_target
-from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.chat import Example
 from dcnr.session.rows import dataset_row
 
@@ -80,7 +79,7 @@ def measure(rounds: int, model: str = MODEL, only: str = "", steps: int = 0, see
     folder = where if isinstance(where, Path) else hub.download(hub.find(*where), None)
     with Testbed() as bed:
         peft, home = bed.child(baseline, folder, threads=THREADS), bed.folder / "network"
-        with LocalNetwork(home, 0) as local, connect(local.address) as net:
+        with reopened(home, 0) as (_, net):
             net.add_release(read_pretrained(folder), "base")
         for name in names:
             if name == QUALITY:
@@ -108,8 +107,16 @@ def _compare(name: str, home: Path, peft: JsonChild, seeds: range, steps: int) -
     against = f"peft in float32 with {THREADS} threads and {theirs['rows']} of {BATCH} examples per microbatch; {kernels} kernels"
     yield figure(f"lora_{name}_of_peft", paired_ratio(*speeds.values()), "ratio", against, speeds, at_least=case.goal)
     planned = session_forecast(plan)["pnodes"][0]["memory_bytes"] + LIMITS.pnode_overhead_bytes
+    if case.base_precision == INT8 and not case.checkpointing:
+        planned += recomputed_bytes(plan.problem.network, rows=plan.recipe.rows)
     peaks = {"network": peak, "plan": planned, "baseline": theirs["peak_bytes"]}
-    yield figure(f"lora_{name}_memory_of_plan", peak / planned, "ratio", "dcnr plan, with a PNode's own memory", peaks)
+    yield figure(
+        f"lora_{name}_memory_of_plan",
+        peak / planned,
+        "ratio",
+        "dcnr plan, with a PNode's own memory and kept activations",
+        peaks,
+    )
     if case.base_precision == INT8:
         most = peak_macs(THREADS, kernels)
         against = (
@@ -135,7 +142,7 @@ def _train(case: Case, home: Path, chats: list[Chat]) -> tuple[Plan, list[list[E
     """Trains on a new PNode. Returns the plan, the batches, the seconds of all steps but the first, and the PNode's peak memory."""
     steps, rows = len(chats) // BATCH, [dataset_row(position, len(chats), 0) for position in range(len(chats))]
     records = [{"messages": chats[rows.index(row)]} for row in range(len(chats))]
-    with LocalNetwork(home, 0) as local, connect(local.address) as net:
+    with reopened(home, 0) as (_, net):
         dataset, stored = net.add_data(records, like="base", split=0.0), list(net.chat_examples(records, "base"))
         lengths = [stored[row].length for row in rows[BATCH:]]
         size = DataSize(train=len(rows), validation=0, mean_tokens=fmean(lengths), chat=True, longest=max(lengths))
@@ -147,7 +154,7 @@ def _train(case: Case, home: Path, chats: list[Chat]) -> tuple[Plan, list[list[E
         }
         plan = _plan(net, TrainOptions("base", dataset, **chosen), checkpointing=case.checkpointing)
     memory_bytes = plan.problem.candidates[0].memory_bytes
-    with LocalNetwork(home, 1, THREADS, memory_bytes=memory_bytes) as local, connect(local.address) as net:
+    with reopened(home, 1, THREADS, memory_bytes=memory_bytes) as (local, net):
         run = net.train("base", dataset, told=lambda _: None, **chosen)
         times = [now for _, now in islice(steps_done(run), steps)]
         peak = tree_peak_bytes(local.pnodes[0].pid)

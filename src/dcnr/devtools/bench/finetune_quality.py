@@ -15,12 +15,10 @@ from statistics import fmean
 import dcnr
 from dcnr.client.blocking import Client, Run
 from dcnr.client.evaluation.scoring import score
-from dcnr.devtools.bench.harness import Figure, figure
+from dcnr.devtools.bench.harness import Figure, figure, reopened
 from dcnr.devtools.bench.processes import JsonChild
 from dcnr.model.lora import INT8, LoRA
-from dcnr.roles.client import connect
 from dcnr.roles.pretrained import pretrained
-from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.chat import Example
 from dcnr.session.record import Record
 from dcnr.session.rows import dataset_row
@@ -35,7 +33,7 @@ def measure(home: Path, peft: JsonChild, threads: int, seeds: range, steps: int)
     text.write_text("".join(importlib.import_module("pydoc_data.topics").topics.values()), encoding="utf-8")
     against = f"peft's adapter, both served in int8, after {steps} steps of {BATCH} sequences with {CONTEXT} tokens"
     ratios = []
-    with LocalNetwork(home, 1, threads) as local, connect(local.address) as net:
+    with reopened(home, 1, threads) as (local, net):
         dataset = net.add_data(str(text), like="base")
         for seed in seeds:
             run = net.train(

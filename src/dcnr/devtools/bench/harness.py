@@ -12,7 +12,7 @@ import operator
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from statistics import median
@@ -32,6 +32,7 @@ Contender = TypeVar("Contender")
 Sample = TypeVar("Sample")
 Figure = dict[str, Any]
 """One JSON line of a benchmark. The command adds the key ``bench``."""
+_READY_POLLS = 300
 _GOALS = {"at_least": operator.ge, "at_most": operator.le, "above": operator.gt, "below": operator.lt}
 
 
@@ -116,6 +117,20 @@ class Testbed(ExitStack):
 
     def child(self, function: Measurement, *arguments: object, threads: int = 0) -> JsonChild:
         return self.enter_context(JsonChild(function, *arguments, threads=threads))
+
+
+@contextmanager
+def reopened(home: Path, *arguments: Any, **options: Any) -> Iterator[tuple[LocalNetwork, Client]]:
+    """Starts a :class:`LocalNetwork` on a store that may exist, and yields it with a client when its orchestrator has read that store."""
+    from dcnr.roles.client import connect
+
+    with LocalNetwork(home, *arguments, **options) as local, connect(local.address) as net:
+        for _ in range(_READY_POLLS):
+            with suppress(Unavailable):
+                net.sessions()
+                break
+            time.sleep(0.1)
+        yield local, net
 
 
 def random_tokens(vocab: int, context: int, sequences: int) -> dict[str, Any]:
