@@ -17,8 +17,8 @@ from dcnr.system.memory import available_bytes
 
 Example = tuple[Sequence[int], Sequence[bool]]
 """The tokens of an example, and whether each counts in the loss."""
-_HEADROOM = 1.3
-"""Memory of a microbatch as a multiple of the tensors that autograd keeps: logits and gradients come on top."""
+_HEADROOM = 1.8
+"""Memory of a microbatch as a multiple of the tensors that autograd keeps: logits, gradients and fragmentation come on top."""
 
 
 def baseline(folder: str) -> Iterator[dict[str, Any]]:

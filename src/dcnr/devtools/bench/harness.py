@@ -10,6 +10,7 @@ from __future__ import annotations
 import importlib.util
 import operator
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -129,7 +130,7 @@ def reopened(home: Path, *arguments: Any, **options: Any) -> Iterator[tuple[Loca
             with suppress(Unavailable):
                 net.sessions()
                 break
-            time.sleep(0.1)
+            threading.Event().wait(0.1)
         yield local, net
 
 

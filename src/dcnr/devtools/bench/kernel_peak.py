@@ -13,7 +13,7 @@ from dcnr.kernels.program import Program
 from dcnr.kernels.target import NATIVE, find_target
 from dcnr.model.weight_formats import PANEL
 
-_LENGTH, _LINES, _ROWS, _ROUNDS = 256, 24, 20_000, 9
+_LENGTH, _LINES, _ROWS, _ROUNDS = 256, 24, 20_000, 60
 """A row of work multiplies so many lines, a multiple of every target's tile, by a panel of this length."""
 
 
