@@ -17,8 +17,9 @@ from dcnr.system.memory import available_bytes
 
 Example = tuple[Sequence[int], Sequence[bool]]
 """The tokens of an example, and whether each counts in the loss."""
-_HEADROOM = 1.8
-"""Memory of a microbatch as a multiple of the tensors that autograd keeps: logits, gradients and fragmentation come on top."""
+_HEADROOM = 3.0
+"""Memory of a microbatch as a multiple of the tensors that autograd keeps: logits and gradients come on top, and microbatches of other
+lengths fragment the heap (measured: with 1.8, SmolLM2-1.7B runs out of 24 GB)."""
 
 
 def baseline(folder: str) -> Iterator[dict[str, Any]]:
