@@ -93,7 +93,11 @@ def test_a_clock_that_is_off_is_named(ours_ahead_s: float, said: str) -> None:
 
 @pytest.mark.parametrize(
     ("value", "found", "fine"),
-    [("", "with the known answer", True), ("Torch", "DCNR_KERNELS is torch", False), ("avx3", "found 'avx3'", False)],
+    [
+        ("", "the self-test has passed", True),
+        ("Torch", "DCNR_KERNELS is torch", False),
+        ("avx3", "found 'avx3'", False),
+    ],
 )
 def test_the_doctor_tests_the_inference_kernels(monkeypatch, value, found, fine):
     monkeypatch.setenv("DCNR_KERNELS", value)
@@ -104,7 +108,7 @@ def test_the_doctor_tests_the_inference_kernels(monkeypatch, value, found, fine)
 @pytest.mark.parametrize(
     ("value", "found"),
     [
-        pytest.param("", "with the known answer", marks=pytest.mark.trial),
+        pytest.param("", "the self-test has passed", marks=pytest.mark.trial),
         ("torch", "is torch"),
         ("avx3", "found 'avx3'"),
     ],

@@ -24,8 +24,8 @@ WIDE_HEAD = analyse(templates.gpt(layers=1, dim=4098, heads=1, vocab=8, context=
     [
         ("best", MODEL, CURRENT, [new("a"), new("b"), old("c")], "int8, because"),
         ("best", MODEL, None, [], "int8, because"),
-        ("mixed", MODEL, CURRENT, [new("a")], "float32, because exact is mixed"),
-        ("portable", MODEL, CURRENT, [new("a")], "float32, because exact is portable"),
+        ("mixed", MODEL, CURRENT, [new("a")], "float32, because a mixed session"),
+        ("portable", MODEL, CURRENT, [new("a")], "float32, because a portable session"),
         ("best", HALF, CURRENT, [new("a")], "float32, because VNode"),
         ("best", WIDE_HEAD, CURRENT, [new("a")], "float32, because VNode"),
         ("best", MODEL, OLDER, [new("a")], "float32, because the orchestrator is too old"),
@@ -59,5 +59,5 @@ def test_float32_is_stored_as_before_there_was_a_choice():
 
 @pytest.mark.parametrize("exact", ["mixed", "portable"])
 def test_int8_is_refused_with_other_classes(exact):
-    with pytest.raises(UsageError, match=f"exact {exact} needs base_precision float32"):
+    with pytest.raises(UsageError, match=f"exact {exact} needs a float32 base"):
         replace(RECIPE, exact=exact, lora=LoRA(base_precision="int8"))

@@ -31,7 +31,7 @@ def with_base_precision(
     if recipe.lora is None or recipe.lora.base_precision is not None:
         return recipe.lora, ""
     if recipe.exact in (PORTABLE, MIXED):
-        reason = f"exact is {recipe.exact}"
+        reason = f"a {recipe.exact} session computes with torch"
     elif (recipe.optimizer.kind, recipe.optimizer.muon_dtype) == ("muon", "bfloat16"):
         reason = "muon_dtype is bfloat16"
     elif status is not None and LORA_INT8 not in status.features:

@@ -310,7 +310,7 @@ class Recipe(RecipeOptions):
         if self.int8_base and self.exact in (PORTABLE, MIXED):
             raise _wrong(
                 "exact",
-                f"{self.exact} needs base_precision float32. With int8, every CPU computes the same bits anyway",
+                f"{self.exact} needs a float32 base. Leave it out with int8, where every CPU computes the same bits anyway",
             )
         if self.mixed and self.redundancy > 1:
             raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")

@@ -68,7 +68,8 @@ def check_kernels() -> Check:
         return Check(name="kernels", found=str(error), fix="correct or unset the variable: no model is served")
     if backend.target is None:
         return Check(name="kernels", found=f"not used: {backend.fallback}", fix=f"correct that on a PNode: {FALLBACK}")
-    return Check(name="kernels", found=f"{DEFAULT_FORMAT.name} for {backend.target.cpu}, with the known answer")
+    code = f"{backend.target.name} code for {backend.target.cpu}"
+    return Check(name="kernels", found=f"{DEFAULT_FORMAT.name}, {code}; the self-test has passed")
 
 
 def check_int8_training() -> Check:
@@ -79,9 +80,11 @@ def check_int8_training() -> Check:
         chosen_engines(1)()
     except ComputeError as error:
         return Check(
-            name="training", found=str(error), fix="correct that on a PNode: it only trains LoRA on a float32 base"
+            name="training",
+            found=str(error),
+            fix="remove that cause. Until then, a PNode here trains LoRA only on a float32 base",
         )
-    return Check(name="training", found="LoRA on int8 weights, with the known answer")
+    return Check(name="training", found="LoRA on int8 weights; the self-test has passed")
 
 
 def check_port(name: str, port: int) -> Check:
