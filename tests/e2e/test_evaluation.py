@@ -61,6 +61,15 @@ def trained(net, run):
     return run("train", "chat", "--data", "pairs", "--name", "club", *options).stdout
 
 
+@pytest.mark.trial
+def test_the_comparison_after_lora_on_an_int8_base_needs_no_float32_copy(net, run, trained):
+    shown = run("train", "chat", "--data", "pairs", "--name", "adapted", "--lora", "--steps", 2).stdout
+    quantized, exact = (net.evaluate("adapted", "pairs", precision=each)[0].loss for each in ("int8", "float32"))
+    assert f"{quantized:.4f} after" in shown
+    assert 1e-4 < abs(quantized - exact) < 0.02 * exact
+    assert "int4" in run("eval", "adapted", "--data", "pairs", "--precision", "int4", code=2).stderr
+
+
 def test_training_ends_with_a_comparison_whose_loss_is_that_of_validation(net, trained):
     validation = net.session("club").validate()
     before, after = net.evaluate(["chat", "club"], "pairs", samples=10)

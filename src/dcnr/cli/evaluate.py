@@ -57,6 +57,9 @@ def evaluate(
     samples: Annotated[
         int, typer.Option(min=0, max=SAMPLES_MOST, help="Also show the models' answers to this many chat examples.")
     ] = 0,
+    precision: Annotated[
+        str, typer.Option(help="Of the weights: float32, fp16, or int8, which needs a quarter of the memory.")
+    ] = "float32",
     data_from: DataFromOption = "",
     yes: YesOption = False,
     network: NetworkOption = None,
@@ -78,6 +81,7 @@ def evaluate(
                 names,
                 data,
                 columns=columns,
+                precision=precision,
                 context=context or 0,
                 max_examples=max_examples or 0,
                 samples=samples,

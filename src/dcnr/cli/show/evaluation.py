@@ -116,6 +116,7 @@ def _compare(net: Client, base: str, session: str, record: Record) -> None:
             max_examples=max(SUMMARY_TOKENS // length, 1 if manifest.chat is None else SAMPLES),
             max_pnodes=SUMMARY_PNODES,
             samples=SAMPLES,
+            precision=record.recipe.base_precision or "float32",  # PNodes that train in int8 may have no room for more.
             on_progress=progress,
         )
     say("")

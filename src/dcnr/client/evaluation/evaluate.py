@@ -129,10 +129,10 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
                     return
 
     name = target.release or f"{target.session}@{target.step}"
-    async with Answers(client, name, "float32", replicas=min(count, options.max_pnodes or count)) as answers:
+    async with Answers(client, name, options.precision, replicas=min(count, options.max_pnodes or count)) as answers:
         with answers.replicas.used():
             progress(f"loading {target.name}", 0, 0)
-            await wait_for_replicas(answers, target.name, client.limits)
+            await wait_for_replicas(answers, f"{target.name!r} in {options.precision}", client.limits)
             served = (await answers.model()).context
             context = min(served, options.context or served)
             progress(doing := f"evaluating {target.name}", 0, count)

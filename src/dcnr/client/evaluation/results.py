@@ -15,8 +15,9 @@ class EvalOptions:
     """``data``: files with chat examples or plain text, or a list of dicts (see :meth:`add_data`, also for ``columns``), which each model
     reads with its own tokenizer and chat template; or a stored dataset, of which the validation split is used. ``context``: tokens per
     row of a text, by default as in training; longer chat examples are left out. ``max_examples``: only the first ones; 0 = all.
-    ``max_pnodes``: 0 = all PNodes with memory for a model in float32. ``samples``: number of chat examples for which answers are
-    generated too. ``on_progress`` is called with what is being done, the examples that are done, and all examples (0 = not known)."""
+    ``max_pnodes``: 0 = all PNodes with memory for a model. ``precision``: the weight format in which it is loaded. ``samples``: number of
+    chat examples for which answers are generated too.
+    ``on_progress`` is called with what is being done, the examples that are done, and all examples (0 = not known)."""
 
     models: str | Sequence[str] = field(kw_only=False)
     data: DataSource = field(kw_only=False)
@@ -26,6 +27,7 @@ class EvalOptions:
     max_pnodes: int = 0
     samples: int = 0
     on_progress: Progress | None = None
+    precision: str = "float32"
 
     def __post_init__(self) -> None:
         for name in ("context", "max_examples", "max_pnodes", "samples"):

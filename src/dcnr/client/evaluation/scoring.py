@@ -38,7 +38,7 @@ class Scores:
         return math.fsum(self.losses) / self.tokens
 
 
-async def wait_for_replicas(answers: Answers, name: str, limits: Limits) -> None:
+async def wait_for_replicas(answers: Answers, model: str, limits: Limits) -> None:
     """Waits until a replica is ready, and briefly for those that are loading. Raises :class:`NoCapacity` if no PNode can take the model."""
     replicas, clock = answers.replicas, asyncio.get_running_loop().time
     await answers.model()
@@ -46,7 +46,7 @@ async def wait_for_replicas(answers: Answers, name: str, limits: Limits) -> None
         left_s = replicas.moved_at + (_WAIT_S if replicas.reason else limits.client_patience_s) - clock()
         if left_s <= 0:
             why = replicas.reason.removesuffix(". It will answer when that has changed")
-            raise NoCapacity(f"no PNode can load {name!r} in float32: {why or 'loading makes no progress'}")
+            raise NoCapacity(f"no PNode can load {model}: {why or 'loading makes no progress'}")
         await replicas.changed(left_s)
     end = clock() + _WAIT_S
     while replicas.loading and clock() < end:
