@@ -55,7 +55,7 @@ def test_peft_takes_the_largest_microbatch_that_fits(tmp_path, monkeypatch, peft
         monkeypatch.setattr("dcnr.devtools.bench.finetune_peft.available_bytes", lambda: free_bytes)
         return baseline.train(batches, [1e-3], checkpointing=checkpointing)["rows"]
 
-    assert 1 == rows(1) < rows(4 << 20) < rows(4 << 20, checkpointing=True) <= rows(1 << 30) == 8
+    assert 1 == rows(1) < rows(9 << 20) < rows(9 << 20, checkpointing=True) <= rows(1 << 30) == 8
 
 
 def test_an_option_of_the_lora_benchmark_needs_lora():
