@@ -33,7 +33,7 @@ class Call:
     arrays: tuple[NDArray, ...]
     """The arrays whose addresses are in ``words``, which must stay alive."""
     written: tuple[NDArray, ...]
-    """Those of the arrays that the kernel writes."""
+    """The output arrays of this kernel call."""
     rows: int
     """The size of the axis :data:`ROWS`."""
     units: int

@@ -70,6 +70,8 @@ def _activation_bytes(info: VNodeInfo) -> int:
     """Returns the bytes per example of a VNode's outputs and, for attention, of its queries, keys, values and heads' outputs."""
     if CATALOGUE[info.node.type].views:
         return 0
+    size_bytes = sum(spec.bytes for spec in info.outputs)
     widths = {spec.name: spec.shape[0] for spec in info.parameters}
-    inner = sum(widths.get(f"{name}.weight", 0) for name in "qkvq")
-    return sum(spec.bytes for spec in info.outputs) + (inner and 4 * inner * info.inputs[0].shape[0])
+    if "q.weight" in widths:  # The heads' outputs are as wide as the queries.
+        size_bytes += 4 * info.inputs[0].shape[0] * (2 * widths["q.weight"] + widths["k.weight"] + widths["v.weight"])
+    return size_bytes

@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.errors import ComputeError, DCNRError, UsageError
+from dcnr.errors import ComputeError, UsageError
 from dcnr.kernels.target import INSTALL, cache_in
 from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.roles.serving import KERNEL_CACHE, KERNELS, chosen_target
@@ -40,8 +40,7 @@ def chosen_engines(threads: int) -> Engines:
             raise ComputeError(f"{NO_KERNELS}: {reason}")
         try:
             return int8_engines(threads, chosen_target())()
-        # An llvmlite of another version raises the last two.
-        except (DCNRError, RuntimeError, AttributeError, TypeError) as error:
+        except ComputeError as error:
             raise ComputeError(f"{NO_KERNELS}: {error}") from error
 
     return cache(engines)
