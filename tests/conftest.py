@@ -84,8 +84,8 @@ def pytest_collection_modifyitems(items):
     trials = os.environ.get("TRIALS")
     durations.longest_first(items, durations.recorded(ROOT), trials=trials is not None)
     for item in items:
-        trial = item.get_closest_marker("trial")
-        if trial and (trials is None or (trial.kwargs.get("long") and trials != "all")):
+        long = [trial.kwargs.get("long") for trial in item.iter_markers("trial")]
+        if long and (trials is None or (any(long) and trials != "all")):
             item.add_marker(pytest.mark.skip(reason="a trial, which `make trials` runs"))
 
 

@@ -423,6 +423,8 @@ class Limits:
     """Memory of a serving process in addition to weights and caches: interpreter, LLVM or torch, and the logits of a batch."""
     serving_positions_least: int = 4096
     """Least KV cache, in tokens, for which a PNode needs memory to serve a model; at most the model's context length."""
+    kv_cache_restore_s: float = 300.0
+    """Time without training after which a replica gets back the memory that training took. It outlasts a new placement of a session."""
     serving_restarts: int = 3
     """Most restarts of a serving process that was ready and has ended. After that, something is wrong with the machine."""
     serving_slowdown: float = 10.0

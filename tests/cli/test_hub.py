@@ -38,7 +38,7 @@ def test_the_memory_to_train_is_named_once_and_is_what_decides() -> None:
     pnode = replace(pnode, capabilities=replace(pnode.capabilities, features=tuple(FEATURES)))
 
     def to_train(free_mib: float) -> str:
-        return fitting(definition, [replace(pnode, memory_free_bytes=int(free_mib * 2**20))])["to train"]
+        return fitting(definition, [replace(pnode, memory_free_bytes=int(free_mib * 2**20))])["to train all weights"]
 
     need, refusal = to_train(1).split(" MiB with AdamW; ")
     assert refusal.startswith("no: the connected PNodes have 1.0 MiB")
@@ -52,5 +52,5 @@ def test_lora_fits_where_training_all_weights_does_not() -> None:
     found = fitting(
         gpt(layers=4, dim=512).definition(), [replace(pnode, capabilities=offers, memory_free_bytes=200 << 20)]
     )
-    assert "; no: " in found["to train"]
+    assert "; no: " in found["to train all weights"]
     assert found["to train with --lora"].endswith("; the connected PNodes have that")

@@ -172,6 +172,49 @@ def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_
     assert lab.heartbeat().servings[0].state == "ready"
 
 
+def shrunk_replica(gib):
+    """Returns a PNode whose replica has made room for training, the model, and the replica's first start."""
+    lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
+    assert not refusal(lab, model.base)
+    lab.do(Served(serving="base", state="ready"))
+    assert not refusal(lab, model.updater)
+    assert lab.take(StopServing)
+    lab.do(Served(serving="base", state="ended"))
+    lab.do(Served(serving="base", state="ready"))
+    return lab, model, lab.take(Serve)[0]
+
+
+def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself():
+    lab, model, _ = shrunk_replica(4.4)
+    assert not refusal(lab, model.evaluation)
+    assert not lab.take(StopServing), "the replica restarts only once"
+    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + WORKER_BYTES - (20 << 20)
+
+
+def test_an_idle_replica_gets_its_kv_cache_back_after_training():
+    lab, model, first = shrunk_replica(4)
+
+    def restarts_within(seconds):
+        for _ in range(int(seconds)):
+            lab.wait(1)
+            lab.deliver(model.base)
+        return bool(lab.take(StopServing))
+
+    assert not restarts_within(LIMITS.kv_cache_restore_s + 5)
+    lab.machine._hosts.drop(lab.machine._hosts[SESSION])
+    lab.work()
+    assert not restarts_within(LIMITS.kv_cache_restore_s - 5)
+    lab.do(Served(serving="base", state="ready", open=1))
+    assert not restarts_within(10), "a request is running"
+    lab.do(Served(serving="base", state="ready"))
+    assert restarts_within(1)
+    lab.do(Served(serving="base", state="ended"))
+    (restored,) = lab.take(Serve)
+    assert (restored.cache_bytes, restored.context) == (first.cache_bytes, first.context)
+    lab.do(Served(serving="base", state="ready"))
+    assert not restarts_within(LIMITS.kv_cache_restore_s + 5)
+
+
 @pytest.mark.parametrize(("first", "shares"), [("base", False), ("updater", True)])
 def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_another_version(first, shares):
     lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")

@@ -74,5 +74,5 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
     return {
         **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
         "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
-        "to train": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
+        "to train all weights": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
     }

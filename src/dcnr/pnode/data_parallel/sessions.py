@@ -32,6 +32,8 @@ class SharedMemory(Protocol):
 
     def spare_bytes(self) -> int: ...
 
+    def take_from_replicas(self, missing_bytes: int) -> None: ...
+
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class ContributorSessions(dict[SessionId, ContributorSession]):
@@ -104,7 +106,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             )
             self.out.append(Send(peer=ticket.owner, message=refusal))
             return
-        self.memory.replicas.shrink(wanted)
+        self.memory.take_from_replicas(wanted)
         self[session] = contributor
         contributor.renew(ticket)
 

@@ -39,8 +39,10 @@ class _LocalReplica:
     needs: InferenceMemory | None = None
     packed: PackedFile | None = None
     """The file of packed weights that ``reserved_bytes`` includes, if training could map it too."""
-    shrinking: bool = False
-    """Whether the serving process finishes its requests, to start again with a smaller KV cache."""
+    resizing: bool = False
+    """Whether the serving process finishes its requests, to start again with a KV cache of another size."""
+    shrunk: bool = False
+    """Whether the replica has given up memory for training."""
     context: int = 0
     """Longest sequence for which the replica has memory, in tokens."""
     status: Served
@@ -69,7 +71,7 @@ class _LocalReplica:
     def state(self) -> str:
         if self.failed:
             return self.status.state
-        return "ending" if self.ending else "loading" if self.shrinking else self.status.state
+        return "ending" if self.ending else "loading" if self.resizing else self.status.state
 
     @property
     def spare_bytes(self) -> int:
@@ -97,6 +99,8 @@ class LocalReplicas:
         self._peer, self._links, self._restarted, self._need = peer, links, restarted, need
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
         self._models: dict[str, _LocalReplica] = {}
+        self._trained_at = Instant(0.0)
+        """The last time at which this PNode had training work."""
 
     @property
     def compute(self) -> bool:
@@ -127,16 +131,31 @@ class LocalReplicas:
 
     def shrink(self, missing_bytes: int) -> None:
         """Frees ``missing_bytes``, at most :meth:`spare_bytes`, by restarting replicas with smaller KV caches."""
-        for serving, model in self._models.items():
+        for model in self._models.values():
             if missing_bytes <= 0 or not model.spare_bytes:
                 continue
             before = model.reserved_bytes
-            self._reserve(model, before - min(missing_bytes, model.spare_bytes))
+            self._resize(model, before - min(missing_bytes, model.spare_bytes))
+            model.shrunk = True
             missing_bytes -= before - model.reserved_bytes
-            if model.started and not model.shrinking:
-                model.shrinking = True
-                self._out.append(StopServing(serving=serving, patience_s=self._limits.response_finish_s))
-            self._announce()
+
+    def _restore(self, now: Instant) -> None:
+        """Returns their memory to the replicas that were shrunk, when training has been over for a while and they have no requests."""
+        if self._hosts or self._hosts.contributing():
+            self._trained_at = now
+        if now - self._trained_at < self._limits.kv_cache_restore_s:
+            return
+        for model in self._models.values():
+            if model.shrunk and model.state == "ready" and not (model.status.open or model.status.waiting):
+                model.shrunk = False
+                self._resize(model, model.reserved_bytes + self._hosts.free_bytes())
+
+    def _resize(self, model: _LocalReplica, free_bytes: int) -> None:
+        self._reserve(model, free_bytes)
+        if model.started and not model.resizing:
+            model.resizing = True
+            self._out.append(StopServing(serving=model.message.serving, patience_s=self._limits.response_finish_s))
+        self._announce()
 
     def states(self) -> tuple[m.ServingState, ...]:
         """Returns the replicas' states for orchestrators. Weights that a training session here has reserved are not counted again."""
@@ -240,7 +259,7 @@ class LocalReplicas:
 
     def _start(self, peer: PeerId, model: _LocalReplica) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
-        model.permitted, model.source, model.started, model.shrinking = None, peer, False, False
+        model.permitted, model.source, model.started, model.resizing = None, peer, False, False
         serving = model.message.serving
 
         def wanted() -> bool:
@@ -295,7 +314,7 @@ class LocalReplicas:
                 self._start(next(iter(model.leases)), model)
             else:
                 self._free(model)
-        elif event.state == "ended" and model.shrinking and model.leases and not model.ending:
+        elif event.state == "ended" and model.resizing and model.leases and not model.ending:
             self._start(next(iter(model.leases)), model)
         elif event.state == "ended":
             self._free(model)
@@ -346,3 +365,4 @@ class LocalReplicas:
             if permit != model.permitted:
                 model.permitted = permit
                 self._out.append(permit)
+        self._restore(now)
