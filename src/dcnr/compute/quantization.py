@@ -8,9 +8,10 @@ It works on NumPy views of the tensors. Only sums, whose order matters, are left
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -180,14 +181,17 @@ class QuantizedGradients(Gradients):
     def include(self, other: QuantizedGradients) -> None:
         """Adds another accumulator's sums, which must be of other microbatches."""
         for name, numbers in other.numbers.items():
-            self.forms[name] = other.forms[name]
-            if name in self.numbers:
-                self.numbers[name] += numbers
-                self.squares[name] += other.squares[name]
-            else:
-                self.numbers[name] = numbers.astype(np.int32)
-                self.squares[name] = other.squares[name].copy()
+            self._include(name, other.forms[name], numbers, other.squares[name])
         self.finite &= other.finite
+
+    def _include(self, name: str, form: tuple[tuple[int, ...], str], numbers: Array, squares: Array) -> None:
+        self.forms[name] = form
+        if name in self.numbers:
+            self.numbers[name] += numbers
+            self.squares[name] += squares
+        else:
+            self.numbers[name] = numbers.astype(np.int32)
+            self.squares[name] = squares.copy()
 
     def shrink(self) -> None:
         """Converts the sums to the smallest integer dtype, to save memory. Nothing can be added afterwards."""
@@ -213,6 +217,50 @@ class QuantizedGradients(Gradients):
             for name, squares in self.squares.items()
             if self.finite
         }
+
+
+class SmallGradient(NamedTuple):
+    """The float32 gradient [rows, columns] of the parameter ``name`` in one use, and its accumulator."""
+
+    into: QuantizedGradients
+    use: VNodeId
+    name: str
+    values: Array
+
+
+def add_stacked(microbatch: int, gradients: Iterable[SmallGradient]) -> None:
+    """Has the result of :meth:`QuantizedGradients.keep` for each gradient, but quantizes those of one shape a chunk at a time.
+
+    With the hundreds of small matrices of LoRA adapters, calling NumPy takes longer than computing.
+    """
+    alike = defaultdict(list)
+    for each in gradients:
+        alike[each.values.shape, each.into._count].append(each)
+    for (shape, _), members in alike.items():
+        per_chunk = max(_CHUNK // math.prod(shape), 1)
+        for first in range(0, len(members), per_chunk):
+            stack = members[first : first + per_chunk]
+            if len(stack) == 1 or not _add_stack(microbatch, stack):
+                for into, use, name, values in stack:
+                    into._add(microbatch, use, name, values)
+
+
+def _add_stack(microbatch: int, stack: Sequence[SmallGradient]) -> bool:
+    """Quantizes gradients that fit into one chunk together, each with its own noise. Returns False, and adds nothing, unless all are finite."""
+    noise = np.concatenate([into._draw(name, use, microbatch)(0, values.size) for into, use, name, values in stack])
+    joint = QuantizedGradients(
+        scales={"": np.concatenate([each.into.scales[each.name] for each in stack])},
+        count=stack[0].into._count,
+        arithmetic=stack[0].into._arithmetic,
+        draw=lambda *_: lambda *_: noise,
+    )
+    joint._add(microbatch, stack[0].use, "", np.concatenate([each.values for each in stack]))
+    if joint.finite:
+        shape = len(stack), *stack[0].values.shape
+        numbers, squares = joint.numbers[""].reshape(shape), joint.squares[""].reshape(shape[:2])
+        for index, each in enumerate(stack):
+            each.into._include(each.name, (each.values.shape, "float32"), numbers[index], squares[index])
+    return joint.finite
 
 
 def _combined_term(direct: Tensor | None, terms: Sequence[Term]) -> Term:

@@ -12,6 +12,7 @@ import numpy as np
 
 from dcnr.compute.gradients import Gradients
 from dcnr.compute.program import Parameters, SegmentOutputs
+from dcnr.compute.quantization import QuantizedGradients, SmallGradient, add_stacked
 from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
@@ -111,9 +112,15 @@ def accumulate(
     weights: Mapping[VNodeId, Gradients], of_adapters: Mapping[VNodeId, Mapping[str, Any]], microbatch: int
 ) -> None:
     """Adds the gradients of a microbatch's adapters to their accumulators, which take over the arrays."""
+    quantized = list[SmallGradient]()
     for vnode, gradients in of_adapters.items():
-        earlier = weights[vnode].sums.get(vnode, {}) if microbatch else {}
+        into = weights[vnode]
+        if isinstance(into, QuantizedGradients):
+            quantized += (SmallGradient(into, vnode, name, gradient) for name, gradient in gradients.items())
+            continue
+        earlier = into.sums.get(vnode, {}) if microbatch else {}
         for name, gradient in gradients.items():
             if name in earlier:
                 gradient += earlier[name]
-            weights[vnode].keep(microbatch, vnode, name, None, gradient, ())
+            into.keep(microbatch, vnode, name, None, gradient, ())
+    add_stacked(microbatch, quantized)
