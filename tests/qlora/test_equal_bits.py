@@ -99,6 +99,7 @@ def test_contributors_and_updaters_import_no_torch():
     assert in_another_process([sys.executable], ["qwen3"]) == [platform.machine(), DIGESTS["qwen3"]]
 
 
+@pytest.mark.timeout(1500)
 @pytest.mark.parametrize(
     "names",
     [pytest.param(["template gpt"], marks=pytest.mark.trial), pytest.param(NAMES, marks=pytest.mark.trial(long=True))],
