@@ -14,7 +14,7 @@ KERNEL_SHARE = 0.4
 """Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
 INT8_KERNEL_SHARE = 0.96
 """Fraction of the announced speed that the kernels for an int8 base reach. For SmolLM2-1.7B on two AVX2 cores, which announce 180 GFLOP/s,
-it predicts 24.4 tokens/s (measured: 26.5, with shorter examples)."""
+it predicts 24.4 tokens/s (measured: 24.0 to 27.6, with shorter examples)."""
 FRAME_S = 2e-5
 """Time to send a tensor between stages, besides that for its bytes. Latency does not count, because pipelining hides it. The processor time
 is higher, 1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
