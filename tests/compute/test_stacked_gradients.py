@@ -14,11 +14,11 @@ def accumulators():
     return [
         QuantizedGradients(
             scales={"a": np.ldexp(np.float32(1), random.integers(-30, 2, rows))},
-            count=4,
+            count=4 + index % 2,
             arithmetic=numpy_arithmetic,
             draw=philox.rounding,
         )
-        for rows, _ in SHAPES
+        for index, (rows, _) in enumerate(SHAPES)
     ]
 
 

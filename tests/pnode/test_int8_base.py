@@ -172,47 +172,69 @@ def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_
     assert lab.heartbeat().servings[0].state == "ready"
 
 
-def shrunk_replica(gib):
-    """Returns a PNode whose replica has made room for training, the model, and the replica's first start."""
+def settle(lab):
+    """Lets the replica of the base finish its start or restart. Returns the order with which it has started, if it has."""
+    if lab.take(StopServing):
+        lab.do(Served(serving="base", state="ended"))
+    lab.do(Served(serving="base", state="ready"))
+    return next(reversed(lab.take(Serve)), None)
+
+
+def restart_within(lab, seconds, *orders):
+    for _ in range(int(seconds)):
+        lab.wait(1)
+        for order in orders:
+            lab.deliver(order)
+    return settle(lab)
+
+
+def end_training(lab):
+    lab.machine._hosts.drop(lab.machine._hosts[SESSION])
+    lab.work()
+
+
+@pytest.mark.parametrize("gib", [4.4, 5, 5.5, 6, 6.5, 7])
+def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself(gib):
     lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
-    assert not refusal(lab, model.base)
-    lab.do(Served(serving="base", state="ready"))
-    assert not refusal(lab, model.updater)
-    assert lab.take(StopServing)
-    lab.do(Served(serving="base", state="ended"))
-    lab.do(Served(serving="base", state="ready"))
-    return lab, model, lab.take(Serve)[0]
-
-
-def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself():
-    lab, model, _ = shrunk_replica(4.4)
+    for work in (model.base, model.updater):
+        assert not refusal(lab, work)
+        settle(lab)
     assert not refusal(lab, model.evaluation)
     assert not lab.take(StopServing), "the replica restarts only once"
     assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + WORKER_BYTES - (20 << 20)
 
 
-def test_an_idle_replica_gets_its_kv_cache_back_after_training():
-    lab, model, first = shrunk_replica(4)
-
-    def restarts_within(seconds):
-        for _ in range(int(seconds)):
-            lab.wait(1)
-            lab.deliver(model.base)
-        return bool(lab.take(StopServing))
-
-    assert not restarts_within(LIMITS.kv_cache_restore_s + 5)
-    lab.machine._hosts.drop(lab.machine._hosts[SESSION])
-    lab.work()
-    assert not restarts_within(LIMITS.kv_cache_restore_s - 5)
+@pytest.mark.parametrize("order", ["base updater", "updater base"])
+def test_an_idle_replica_gets_its_kv_cache_back_after_training(order):
+    lab, alone = (Lab(memory_bytes=4 * GIB).link() for _ in range(2))
+    model, delay_s = Model("SmolLM2-1.7B"), LIMITS.kv_cache_restore_s
+    assert not any(refusal(lab, getattr(model, work)) for work in order.split())
+    assert not refusal(alone, model.base)
+    full = settle(alone)
+    assert settle(lab).cache_bytes < full.cache_bytes
+    assert not restart_within(lab, delay_s + 5, model.base)
+    end_training(lab)
+    assert not restart_within(lab, delay_s - 5, model.base)
     lab.do(Served(serving="base", state="ready", open=1))
-    assert not restarts_within(10), "a request is running"
+    lab.wait(10)
+    lab.do(Served(serving="base", state="ready", waiting=1))
+    assert not lab.take(StopServing), "it has requests"
     lab.do(Served(serving="base", state="ready"))
-    assert restarts_within(1)
-    lab.do(Served(serving="base", state="ended"))
-    (restored,) = lab.take(Serve)
-    assert (restored.cache_bytes, restored.context) == (first.cache_bytes, first.context)
-    lab.do(Served(serving="base", state="ready"))
-    assert not restarts_within(LIMITS.kv_cache_restore_s + 5)
+    restored = restart_within(lab, 1, model.base)
+    assert (restored.cache_bytes, restored.context) == (full.cache_bytes, full.context)
+    assert not restart_within(lab, delay_s + 5, model.base)
+
+
+def test_a_replica_waits_for_its_kv_cache_while_another_has_the_memory():
+    lab, model = Lab(memory_bytes=int(5.25 * GIB)).link(), Model("SmolLM2-1.7B")
+    assert not any(refusal(lab, work) for work in (model.base, model.updater))
+    small = settle(lab)
+    end_training(lab)
+    assert not refusal(lab, model.adapter)
+    assert lab.take(Serve)
+    assert not restart_within(lab, LIMITS.kv_cache_restore_s + 5, model.base, model.adapter)
+    lab.do(Served(serving="adapter", state="ended"))
+    assert restart_within(lab, 1, model.base).cache_bytes > small.cache_bytes
 
 
 @pytest.mark.parametrize(("first", "shares"), [("base", False), ("updater", True)])

@@ -32,7 +32,7 @@ class SharedMemory(Protocol):
 
     def spare_bytes(self) -> int: ...
 
-    def take_from_replicas(self, missing_bytes: int) -> None: ...
+    def headroom_bytes(self) -> int: ...
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -106,7 +106,8 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             )
             self.out.append(Send(peer=ticket.owner, message=refusal))
             return
-        self.memory.take_from_replicas(wanted)
+        if contributor.network.int8_base:
+            self.memory.replicas.shrink(wanted + self.memory.headroom_bytes())
         self[session] = contributor
         contributor.renew(ticket)
 

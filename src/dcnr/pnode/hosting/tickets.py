@@ -125,16 +125,11 @@ class Hosts(dict[SessionId, Host]):
         It is asked anew for each microbatch, so later work takes the memory back.
         """
         passes = sum(user.open_passes() for user in self._users())
-        return max(self.free_bytes() - self._headroom_bytes(), 0) // max(passes, 1)
+        return max(self.free_bytes() - self.headroom_bytes(), 0) // max(passes, 1)
 
-    def _headroom_bytes(self) -> int:
+    def headroom_bytes(self) -> int:
         """Returns the memory that training leaves free: that of the PNode's own process, and of evaluations, which start at any time."""
         return self._limits.pnode_overhead_bytes + sum(host.headroom_bytes for host in self.values())
-
-    def take_from_replicas(self, missing_bytes: int, headroom_bytes: int = 0) -> None:
-        """Shrinks KV caches if training misses memory. They also give up all headroom, so that an evaluation does not restart them again."""
-        if missing_bytes > 0:
-            self.replicas.shrink(missing_bytes + headroom_bytes + self._headroom_bytes())
 
     def packed(self) -> dict[str, PackedFile]:
         """Returns the files of packed weights that training sessions have reserved, by session."""
@@ -278,7 +273,9 @@ class Hosts(dict[SessionId, Host]):
             self.contributors.make_room()
         if missing() > spare:
             return missing() - spare
-        self.take_from_replicas(missing(), host.headroom_bytes)
+        # Training takes its headroom at once, so that its evaluations do not restart a replica again.
+        trains = host.network.int8_base and not host.temporary
+        self.replicas.shrink(missing() + (host.headroom_bytes + self.headroom_bytes() if trains else 0))
         return 0
 
     def _accept_ready(self) -> None:

@@ -28,6 +28,8 @@ from dcnr.protocol import messages as m
 _NOT_NEEDED = "no orchestrator needs it any more"
 _PARSER_SHARE = 1 / 8
 """Share of the memory beyond a replica's minimum that it may reserve for the parsers of grammars."""
+_LEAST_GROWTH = 1.25
+"""Factor by which a KV cache must be able to grow to be worth a restart of its replica."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -42,7 +44,7 @@ class _LocalReplica:
     resizing: bool = False
     """Whether the serving process finishes its requests, to start again with a KV cache of another size."""
     shrunk: bool = False
-    """Whether the replica has given up memory for training."""
+    """Whether training had some of the memory when the KV cache was sized."""
     context: int = 0
     """Longest sequence for which the replica has memory, in tokens."""
     status: Served
@@ -107,6 +109,10 @@ class LocalReplicas:
         """Whether this PNode has an inference replica that has not failed, whose process may slow down its training tasks."""
         return any(not model.failed for model in self._models.values())
 
+    @property
+    def _training(self) -> bool:
+        return bool(self._hosts or self._hosts.contributing())
+
     def weights(self) -> set[Sha256]:
         """The hashes of the weight files of all replicas here."""
         return {state.sha256 for model in self._models.values() for state in model.message.states}
@@ -141,14 +147,18 @@ class LocalReplicas:
 
     def _restore(self, now: Instant) -> None:
         """Returns their memory to the replicas that were shrunk, when training has been over for a while and they have no requests."""
-        if self._hosts or self._hosts.contributing():
+        if self._training:
             self._trained_at = now
         if now - self._trained_at < self._limits.kv_cache_restore_s:
             return
         for model in self._models.values():
-            if model.shrunk and model.state == "ready" and not (model.status.open or model.status.waiting):
+            if not model.shrunk or model.state != "ready" or model.status.open or model.status.waiting:
+                continue
+            assert model.needs is not None
+            free_bytes = model.reserved_bytes + self._hosts.free_bytes()
+            if model.needs.cache_bytes(free_bytes) > _LEAST_GROWTH * model.cache_bytes:
                 model.shrunk = False
-                self._resize(model, model.reserved_bytes + self._hosts.free_bytes())
+                self._resize(model, free_bytes)
 
     def _resize(self, model: _LocalReplica, free_bytes: int) -> None:
         self._reserve(model, free_bytes)
@@ -240,6 +250,7 @@ class LocalReplicas:
             model.status = Served(serving=message.serving, state="failed", reason=reason)
         else:
             self._reserve(model, free)
+            model.shrunk = self._training and not message.parts
             self._start(peer, model)
         return model
 
