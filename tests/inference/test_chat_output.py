@@ -83,7 +83,7 @@ def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(famil
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("special", [pytest.param(False, marks=pytest.mark.trial(long=True)), True])
+@pytest.mark.parametrize("special", [False, True])
 @pytest.mark.parametrize("reasoning", [None, THINK, ("", THINK[1])], ids=["plain", "may think", "thinks"])
 @pytest.mark.parametrize("calls", [*CALL_FORMATS, PLAIN_CALL], ids=lambda one: one.name)
 def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special):

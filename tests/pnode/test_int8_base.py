@@ -193,15 +193,24 @@ def end_training(lab):
     lab.work()
 
 
+@pytest.mark.parametrize("order", ["base updater", "updater base"])
 @pytest.mark.parametrize("gib", [4.4, 5, 5.5, 6, 6.5, 7])
-def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself(gib):
+def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself(gib, order):
     lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
-    for work in (model.base, model.updater):
-        assert not refusal(lab, work)
-        settle(lab)
+    assert not any(refusal(lab, getattr(model, work)) for work in order.split())
+    settle(lab)
     assert not refusal(lab, model.evaluation)
     assert not lab.take(StopServing), "the replica restarts only once"
     assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + WORKER_BYTES - (20 << 20)
+
+
+@pytest.mark.parametrize("gib", [4, 4.25, 4.5, 4.75, 5])
+def test_a_contributor_leaves_room_for_the_pnode_itself_and_keeps_the_memory_of_the_kv_cache(gib):
+    lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
+    assert not any(refusal(lab, work) for work in (model.base, model.contributor))
+    settle(lab)
+    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes
+    assert not restart_within(lab, LIMITS.kv_cache_restore_s + 5, model.base, model.contributor)
 
 
 @pytest.mark.parametrize("order", ["base updater", "updater base"])

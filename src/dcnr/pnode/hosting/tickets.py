@@ -131,6 +131,9 @@ class Hosts(dict[SessionId, Host]):
         """Returns the memory that training leaves free: that of the PNode's own process, and of evaluations, which start at any time."""
         return self._limits.pnode_overhead_bytes + sum(host.headroom_bytes for host in self.values())
 
+    def trains_int8(self) -> bool:
+        return any(user.network.int8_base for user in self._users())
+
     def packed(self) -> dict[str, PackedFile]:
         """Returns the files of packed weights that training sessions have reserved, by session."""
         return {session: host.packed for session, host in self.items() if host.packed and not host.temporary}

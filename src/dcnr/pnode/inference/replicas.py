@@ -249,7 +249,8 @@ class LocalReplicas:
         if reason:
             model.status = Served(serving=message.serving, state="failed", reason=reason)
         else:
-            self._reserve(model, free)
+            headroom = self._hosts.headroom_bytes() if self._hosts.trains_int8() else 0
+            self._reserve(model, max(free - headroom, least))
             model.shrunk = self._training and not message.parts
             self._start(peer, model)
         return model
