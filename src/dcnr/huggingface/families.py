@@ -46,6 +46,8 @@ class Family:
     model_type: str
     architecture: str
     """Name of the family's causal LM class in ``transformers``."""
+    gguf: str
+    """llama.cpp's architecture for the family. A GGUF file is read as the first family of its architecture."""
     defaults: Mapping[str, Any]
     """Default values of the family's config fields, other than those that every config must give (``fields.REQUIRED``)."""
     names: Mapping[str, str] = field(default_factory=dict)
@@ -392,6 +394,7 @@ _ROWS = (
     Family(
         model_type="gpt2",
         architecture="GPT2LMHeadModel",
+        gguf="gpt2",
         defaults={
             "intermediate_size": None,
             "max_position_embeddings": 1024,
@@ -434,19 +437,22 @@ _ROWS = (
     Family(
         model_type="llama",
         architecture="LlamaForCausalLM",
+        gguf="llama",
         defaults={**_COMMON, "max_position_embeddings": 2048, "attention_bias": False, "mlp_bias": False},
         biases=("attention_bias", "attention_bias", "mlp_bias"),
     ),
-    Family(model_type="mistral", architecture="MistralForCausalLM", defaults=_MISTRAL, windows="all"),
+    Family(model_type="mistral", architecture="MistralForCausalLM", gguf="llama", defaults=_MISTRAL, windows="all"),
     Family(
         model_type="ministral",
         architecture="MinistralForCausalLM",
+        gguf="llama",
         defaults={**_MISTRAL, "layer_types": None},
         windows="all",
     ),
     Family(
         model_type="qwen2",
         architecture="Qwen2ForCausalLM",
+        gguf="qwen2",
         defaults={**_COMMON, **_LATE, "num_key_value_heads": 32},
         biases=(True, False, False),
         windows="late",
@@ -454,6 +460,7 @@ _ROWS = (
     Family(
         model_type="qwen3",
         architecture="Qwen3ForCausalLM",
+        gguf="qwen3",
         defaults={**_COMMON, **_LATE, "num_key_value_heads": 32, "head_dim": 128, "attention_bias": False},
         biases=("attention_bias", "attention_bias", False),
         qk_norm=True,
@@ -462,6 +469,7 @@ _ROWS = (
     Family(
         model_type="gemma",
         architecture="GemmaForCausalLM",
+        gguf="gemma",
         defaults={
             **_GEMMA,
             "num_key_value_heads": 16,
@@ -477,6 +485,7 @@ _ROWS = (
     Family(
         model_type="gemma3_text",
         architecture="Gemma3ForCausalLM",
+        gguf="gemma3",
         defaults={
             **_GEMMA,
             "num_key_value_heads": 4,
@@ -509,6 +518,7 @@ _ROWS = (
     Family(
         model_type="starcoder2",
         architecture="Starcoder2ForCausalLM",
+        gguf="starcoder2",
         defaults={
             **_ROTARY,
             "num_key_value_heads": 2,

@@ -16,38 +16,21 @@ import numpy as np
 from dcnr.errors import InvalidData, InvalidNetwork
 from dcnr.huggingface.decoder import DecoderSpec, usual_scale
 from dcnr.huggingface.exporting import file_tensor, match_family
-from dcnr.huggingface.families import HEAD, TensorMap, layer_kinds, tensors
+from dcnr.huggingface.families import TensorMap, layer_kinds
+from dcnr.huggingface.gguf_layout import NAMES, ROPE_FACTORS, gguf_tensors, reordered, rope_factors, score_size
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
-from dcnr.inference import rope as rotary
 from dcnr.model.network import Network
 from dcnr.runtime.tensors import widened
 
 Metadata = dict[str, Any]
 """Key-value pairs of a GGUF header."""
 
-_ARCHITECTURES = {"mistral": "llama", "ministral": "llama", "gemma3_text": "gemma3"}
-"""llama.cpp's architecture of the families for which it has another name."""
-_NAMES = {
-    "embedder": "token_embd",
-    "positions": "position_embd",
-    "block": "blk",
-    "attention_norm": "attn_norm",
-    **{part: f"attn_{part}" for part in ("q", "k", "v", "q_norm", "k_norm")},
-    "o": "attn_output",
-    "attention_end_norm": "post_attention_norm",
-    "feed_forward_norm": "ffn_norm",
-    **{part: f"ffn_{part}" for part in ("gate", "up", "down")},
-    "feed_forward_end_norm": "post_ffw_norm",
-    "final_norm": "output_norm",
-}
 _Type = gguf.GGMLQuantizationType
 _LARGEST = {_Type.F32: float(np.finfo(np.float32).max), _Type.F16: 65_504.0, _Type.Q8_0: 127 * 65_504.0}
 """Largest magnitude by tensor type. A block of Q8_0 has int8 values and a float16 scale."""
 _CHUNK_VALUES = 1 << 22
 """Number of values that are converted at once, so that a large embedding is not copied several times."""
-_GEMMA3_27B_BLOCKS = 62
-"""llama.cpp recognizes Gemma 3 27B by its number of blocks, and scales its attention scores differently."""
 _GEMMA3_PERIOD = 6
 
 
@@ -69,7 +52,7 @@ class GgufModel:
 
     def __init__(self, network: Network, dtype: str) -> None:
         match = match_family(network, b"")
-        self.architecture = _ARCHITECTURES.get(match.family.model_type, match.family.model_type)
+        self.architecture = match.family.gguf
         self.remarks: list[str] = []
         """Differences from DCNR that the user should know."""
         self.spec = self._checked(match.written)
@@ -81,9 +64,7 @@ class GgufModel:
             )
         if (self.architecture, self._hyperparameters.get("rope.scaling.type")) == ("qwen3", "yarn"):
             self.remarks.append("use llama.cpp: Ollama 0.24 computes Qwen 3 without YaRN's attention factor")
-        names = _NAMES | dict.fromkeys("qkv" if self.architecture == "gpt2" else "", "attn_qkv")
-        layout = replace(match.family, tensors=names, transposed=False, gain_from_one=False)
-        self._tensors = [self._planned(network, source) for source in tensors(layout, self.spec)]
+        self._tensors = [self._planned(network, source) for source in gguf_tensors(match.family, self.spec)]
         if kept := sum(tensor.type == _Type.F16 != self._type for tensor in self._tensors):
             self.remarks.append(f"{kept} matrices are in F16, because Q8_0 needs a row length that is a multiple of 32")
 
@@ -114,16 +95,17 @@ class GgufModel:
         shapes = {one.name: one.shape for one in network.vnodes[self._nodes[source.vnode]].parameters}
         shape = (sum(rows for _, _, rows in source.parts), *shapes.get(source.parts[0][0], ())[1:])
         # llama.cpp needs norms, biases and position embeddings in float32.
-        matrix = len(shape) == 2 and not source.name.startswith(_NAMES["positions"])
+        matrix = len(shape) == 2 and not source.name.startswith(NAMES["positions"])
         kind = _Type.F32 if not matrix else _Type.F16 if shape[1] % 32 else self._type
-        return _Tensor(name=source.name.replace(HEAD, "output"), source=source, shape=shape, type=kind)
+        return _Tensor(name=source.name, source=source, shape=shape, type=kind)
 
     def write(self, file: BinaryIO, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata) -> None:
         """Write the model into an empty file that has a name. ``weights`` is called once for each VNode with parameters.
 
         Raises :class:`InvalidData` for a weight that is not finite or too large for its type, and ``OSError``.
         """
-        constants = self._rope_factors()
+        rope = self.spec.layers[0].rope
+        constants = {ROPE_FACTORS: rope_factors(rope, self.spec.head_dim)} if rope and rope.kind == "llama3" else {}
         header = {
             "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._type.name}"]),
             "general.quantization_version": gguf.GGML_QUANT_VERSION,
@@ -154,26 +136,15 @@ class GgufModel:
                 file.writelines(_encoded(tensor, self._adapted(tensor, file_tensor(tensor.source, parameters))))
                 _align(file)
 
-    def _rope_factors(self) -> dict[str, Array]:
-        """Returns the tensor of divisors by which llama.cpp applies the RoPE scaling ``llama3``, if the model has it."""
-        rope, size = self.spec.layers[0].rope, self.spec.head_dim
-        if rope is None or rope.kind != "llama3":
-            return {}
-        scaled = rotary.Rope(size, rope.theta, rope.factor, rope.kind, rope.original_len).frequencies()
-        return {"rope_freqs.weight": (rotary.Rope(size, rope.theta).frequencies() / scaled).astype(np.float32)}
-
     def _adapted(self, tensor: _Tensor, array: Array) -> Array:
         """Returns a tensor with which llama.cpp's attention gives the same result as DCNR's."""
         spec = self.spec
         if not tensor.name.startswith("blk."):
             return array
         _, block, part, _ = tensor.name.split(".")
-        if self.architecture == "llama" and part in ("attn_q", "attn_k"):
-            # This architecture rotates neighboring features, not the halves of a head.
-            array = array.reshape(-1, 2, spec.head_dim // 2, *array.shape[1:]).swapaxes(1, 2).reshape(array.shape)
+        array = reordered(self.architecture, tensor.name, array, spec.head_dim, to_file=True)
         layer = spec.layers[int(block)]
-        large = self.architecture == "gemma3" and len(spec.layers) == _GEMMA3_27B_BLOCKS
-        factor = layer.scale / usual_scale(spec.dim // spec.heads if large else spec.head_dim, layer.rope)
+        factor = layer.scale / usual_scale(score_size(self.architecture, spec), layer.rope)
         if part in (("attn_q_norm",) if spec.qk_norm else ("attn_q", "attn_qkv")) and not math.isclose(factor, 1):
             # llama.cpp's scale of attention scores is fixed, so the queries get the difference.
             array = widened(array).copy()
