@@ -23,6 +23,14 @@ def program(name):
     return path
 
 
+def tokens(file, text):
+    """Returns the tokens of a prompt. The file needs only a vocabulary."""
+    command = [program("llama-tokenize"), "-m", file, "--stdin", "--ids", "--no-escape"]
+    done = subprocess.run(command, input=text.encode(), capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr.decode(errors="replace")
+    return json.loads(done.stdout)
+
+
 def tokens_and_logits(file, prompt):
     """Returns the tokens of a prompt, and the logits [tokens, vocab] after each."""
     output = file.with_name("results.gguf")

@@ -20,10 +20,11 @@ from dcnr.cli.main import app
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import byte_tokenizer, load_tokenizer
 from dcnr.errors import InvalidData, InvalidNetwork
-from dcnr.huggingface import gguf_file, gguf_text
+from dcnr.huggingface import gguf_file
 from dcnr.huggingface import tokenizer_classes as classes
 from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import family_of
+from dcnr.huggingface.gguf_tokenizer_table import LLAMA3_WORDS, TEKKEN_WORDS
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import PLAIN
 from dcnr.model.analysis import analyse
@@ -218,9 +219,9 @@ READERS = {
     "qwen3": lambda: reading(
         as_class(classes.QWEN2, byte_level()), [END, *IM], [END, IM[1]], texts.QWEN3, added=["ships  and"]
     ),
-    "llama3": lambda: reading(split(gguf_text._LLAMA3_WORDS, True), HEADERS, HEADERS[1::3], DATED, HEADERS[0]),
-    "no bos in chats": lambda: reading(split(gguf_text._LLAMA3_WORDS), [END, *IM], IM[1:], texts.CHATML, END),
-    "tekken": lambda: reading(split(gguf_text._TEKKEN_WORDS, True), SP, SP[2:], LATE_SYSTEM, "<s>"),
+    "llama3": lambda: reading(split(LLAMA3_WORDS, True), HEADERS, HEADERS[1::3], DATED, HEADERS[0]),
+    "no bos in chats": lambda: reading(split(LLAMA3_WORDS), [END, *IM], IM[1:], texts.CHATML, END),
+    "tekken": lambda: reading(split(TEKKEN_WORDS, True), SP, SP[2:], LATE_SYSTEM, "<s>"),
     "mistral": lambda: reading(sentencepiece(), SP, SP[2:], texts.INST, "<s>"),
     "zephyr": lambda: reading(as_class(classes.LLAMA, sentencepiece()), SP, SP[2:], texts.ZEPHYR, "<s>"),
     "llama2, base": lambda: reading(as_class(classes.LLAMA, sentencepiece()), SP, SP[2:], "", "<s>"),
@@ -340,7 +341,7 @@ REFUSED = {
     "a space after <s>": lambda: reading(
         as_class(classes.LLAMA, sentencepiece(), legacy=True), SP, SP[2:], "<s> {{ messages[0].content }}"
     ),
-    "1 to 3 tokens": lambda: reading(byte_level(), HEADERS, HEADERS[:4]),
+    "1 to 3 tokens": lambda: reading(byte_level(), TURNS[3:6] + IM[:1], TURNS[3:6] + IM[:1]),
     "refuses a question (never)": lambda: changed(Weights(), chat_template="{{ raise_exception('never') }}"),
 }
 

@@ -15,28 +15,21 @@ from gguf import TokenType
 
 from dcnr.errors import UsageError
 from dcnr.huggingface.gguf_file import Metadata, refusal
+from dcnr.huggingface.gguf_tokenizer_table import (
+    BYTES,
+    END_KEYS,
+    END_NAMES,
+    PRE_TOKENIZERS,
+    SAMPLING_KEYS,
+    missing_byte,
+)
 from dcnr.huggingface.modelfile import modelfile, render_probes
-from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS, SPACE
+from dcnr.huggingface.tokenizer_classes import SPACE
 from dcnr.huggingface.tokenizer_files import exported, token_ids
 from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.special_tokens import END_OF_TURN, steps
 
-_LLAMA3_WORDS = QWEN2_WORDS.replace(r"|\p{N}|", r"|\p{N}{1,3}|")
-_UPPER, _LOWER = r"[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]", r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
-_TEKKEN_WORDS = (
-    rf"[^\r\n\p{{L}}\p{{N}}]?{_UPPER}*{_LOWER}+|[^\r\n\p{{L}}\p{{N}}]?{_UPPER}+{_LOWER}*"
-    r"|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+"
-)
-_BYTE_LEVEL: Mapping[tuple[str, ...], str] = {
-    ("ByteLevel use_regex",): "gpt-2",
-    ("Digits individual_digits", "ByteLevel use_regex"): "smollm",
-    (f"Split {QWEN2_WORDS} Isolated", "ByteLevel"): "qwen2",
-    (f"Split {_LLAMA3_WORDS} Isolated", "ByteLevel"): "dbrx",
-    (f"Split {_LLAMA3_WORDS} Isolated", "ByteLevel", "ignore_merges"): "llama-bpe",
-    (f"Split {_TEKKEN_WORDS} Isolated", "ByteLevel", "ignore_merges"): "tekken",
-}
-"""``tokenizer.ggml.pre`` by the steps of a byte-level BPE, as :func:`_steps` describes them."""
 _SENTENCEPIECE: Mapping[tuple[str, ...], str] = {
     (f"Replace   {SPACE}", "byte_fallback"): "never",
     (f"Replace   {SPACE}", "Split   MergedWithPrevious", "byte_fallback"): "never",
@@ -50,10 +43,9 @@ _OPTIONS = (
     *("individual_digits", "add_prefix_space", "use_regex"),
 )
 _MODEL_OPTIONS = ("ignore_merges", "byte_fallback", "dropout", "continuing_subword_prefix", "end_of_word_suffix")
-_END_KEYS = ("eos", "eot", "eom")
-"""The three keys that llama.cpp has for end tokens."""
+_OLLAMA_PARAMETERS = {"temp": "temperature", "penalty_repeat": "repeat_penalty", "penalty_last_n": "repeat_last_n"}
+"""The sampling parameters that have another name in a Modelfile."""
 _UNKNOWN_STATEMENT = re.compile(r"\{%[-+]?\s*(raw|with|block|autoescape|print)\b")
-_BYTES = frozenset(f"<0x{byte:02X}>" for byte in range(256))
 
 
 class GgufText:
@@ -77,11 +69,14 @@ class GgufText:
         document, ids = json.loads(tokenizer), token_ids(tokenizer)
         values, scheme = self._vocabulary(document, ids, vocab)
         words = values["tokens"]
-        # llama.cpp knows the usual end-of-turn tokens by name, so they need no key.
-        by_name = [ids.get(name) for name in END_OF_TURN]
-        ends.sort(key=lambda end: (end != ids.get(named.get("eos_token", "")), end in by_name))
-        if not ends or not all(0 <= end < vocab for end in ends) or set(ends[len(_END_KEYS) :]) - set(by_name):
-            raise refusal(f"the end tokens {ends}", f"1 to {len(_END_KEYS)} tokens of the vocabulary")
+        # llama.cpp knows the usual end tokens by name, so they need no key. Those that end a turn are the first to go without.
+        for names in (END_OF_TURN, END_NAMES):
+            by_name = [ids.get(name) for name in names]
+            ends.sort(key=lambda end: (end != ids.get(named.get("eos_token", "")), end in by_name))
+            if set(ends[len(END_KEYS) :]) <= set(by_name):
+                break
+        if not ends or not all(0 <= end < vocab for end in ends) or set(ends[len(END_KEYS) :]) - set(by_name):
+            raise refusal(f"the end tokens {ends}", f"1 to {len(END_KEYS)} tokens of the vocabulary")
         self._stops = [words[end] for end in ends if values["token_type"][end] == TokenType.CONTROL]
         self._stops += [] if template else PLAIN_STOPS
 
@@ -105,29 +100,23 @@ class GgufText:
             "add_eos_token": False,
             "add_space_prefix": scheme in ("prepend", "always") or (scheme == "first" and not template),
             "bos_token_id": begin,
-            **{f"{key}_token_id": ends[min(place, len(ends) - 1)] for place, key in enumerate(_END_KEYS)},
+            **{f"{key}_token_id": ends[min(place, len(ends) - 1)] for place, key in enumerate(END_KEYS)},
             "eos_token_ids": ends,  # For Ollama.
         }
         given = {"bos_token": words[begin], "eos_token": words[ends[0]]}
         sampling = own_sampling(generation)
         # All of them, because the defaults of llama.cpp and Ollama are not neutral.
-        self._sampling = {
-            ("temp", "temperature"): sampling.temperature,
-            ("top_k", "top_k"): sampling.top_k,
-            ("top_p", "top_p"): sampling.top_p,
-            ("min_p", "min_p"): sampling.min_p,
-            ("penalty_repeat", "repeat_penalty"): sampling.repetition_penalty,
-            **({} if sampling.repetition_penalty == 1 else {("penalty_last_n", "repeat_last_n"): positions}),
-        }
+        self._sampling = {key: getattr(sampling, name) for name, key in SAMPLING_KEYS.items()}
+        self._sampling |= {} if sampling.repetition_penalty == 1 else {"penalty_last_n": positions}
         self.metadata: Metadata = {
             **{f"tokenizer.ggml.{key}": value for key, value in values.items()},
             "tokenizer.chat_template": _with_variables(template or PLAIN, named, given, space),
-            **{f"general.sampling.{key}": value for (key, _), value in self._sampling.items()},
+            **{f"general.sampling.{key}": value for key, value in self._sampling.items()},
         }
 
     def modelfile(self, file_name: str) -> str | None:
         """Returns the Modelfile for the GGUF file of this name, or ``None`` if Ollama cannot represent the chat template."""
-        parameters = {name: value for (_, name), value in self._sampling.items()}
+        parameters = {_OLLAMA_PARAMETERS.get(key, key): value for key, value in self._sampling.items()}
         return modelfile(file_name, self._probes, self._stops, parameters)
 
     def _vocabulary(self, document: Mapping[str, Any], ids: Mapping[str, int], vocab: int) -> tuple[Metadata, str]:
@@ -150,7 +139,7 @@ class GgufText:
         words, types = [f"[PAD{number}]" for number in range(vocab)], [TokenType.UNUSED] * vocab
         for word, number in ids.items():
             words[number] = word
-            types[number] = TokenType.BYTE if found in _SENTENCEPIECE and word in _BYTES else TokenType.NORMAL
+            types[number] = TokenType.BYTE if found in _SENTENCEPIECE and word in BYTES else TokenType.NORMAL
         scheme = _SENTENCEPIECE.get(found, "never")
         for token in document["added_tokens"]:
             for flag in ("lstrip", "rstrip", "single_word", *["normalized"] * (scheme == "prepend")):
@@ -165,12 +154,8 @@ class GgufText:
             # llama.cpp needs a merge. This one never applies.
             merges = [" ".join(pair) for pair in model["merges"] or [(SPACE, SPACE)]]
             return values | {"model": "gpt2", "pre": _BYTE_LEVEL[found], "merges": merges}, scheme
-        if (
-            missing := _BYTES
-            - ids.keys()
-            - {f"<0x{ord(word):02X}>" for word in ids if len(word) == 1 and word.isascii()}
-        ):
-            raise refusal(f"no token {min(missing)}", "one for each byte")
+        if missing := missing_byte(ids):
+            raise refusal(f"no token {missing}", "one for each byte")
         # llama.cpp has no merges for SentencePiece: it joins the neighbors that give the token with the highest score.
         ranks = {left + right: rank for rank, (left, right) in reversed(list(enumerate(model["merges"])))}
         for word, kind in zip(words, types, strict=True):
@@ -216,6 +201,19 @@ def _steps(document: Mapping[str, Any]) -> tuple[str, ...]:
 
     pipeline = (*steps(document["normalizer"]), *steps(document["pre_tokenizer"]))
     return *map(described, pipeline), *(key for key in _MODEL_OPTIONS if document["model"].get(key))
+
+
+_BYTE_LEVEL: Mapping[tuple[str, ...], str] = {
+    _steps(
+        {
+            "normalizer": None,
+            "pre_tokenizer": {"pretokenizers": row.steps},
+            "model": {"ignore_merges": row.ignore_merges},
+        }
+    ): row.names.split()[0]
+    for row in PRE_TOKENIZERS
+}
+"""``tokenizer.ggml.pre`` by the steps of a byte-level BPE."""
 
 
 def _with_variables(template: str, named: Mapping[str, str], given: Mapping[str, str], space: str) -> str:

@@ -26,6 +26,12 @@ QWEN2_WORDS = (
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 )
 SPACE = "\u2581"
+SENTENCEPIECE_DECODER: tuple[Mapping[str, Any], ...] = (
+    {"type": "Replace", "pattern": {"String": SPACE}, "content": " "},
+    {"type": "ByteFallback"},
+    {"type": "Fuse"},
+)
+STRIP_SPACE: Mapping[str, Any] = {"type": "Strip", "content": " ", "start": 1, "stop": 0}
 
 
 def class_of(config: Mapping[str, Any], settings: Mapping[str, Any]) -> str:
@@ -74,16 +80,12 @@ def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[A
     if name == QWEN2:
         words = {"type": "Split", "pattern": {"Regex": QWEN2_WORDS}, "behavior": "Isolated", "invert": False}
         return [{"type": "NFC"}], [words, byte_level], [byte_level]
-    decoder = [
-        {"type": "Replace", "pattern": {"String": SPACE}, "content": " "},
-        {"type": "ByteFallback"},
-        {"type": "Fuse"},
-    ]
+    decoder = [*SENTENCEPIECE_DECODER]
     if name == GEMMA:
         words = {"type": "Split", "pattern": {"String": " "}, "behavior": "MergedWithPrevious", "invert": False}
         return [{"type": "Replace", "pattern": {"String": " "}, "content": SPACE}], [words], decoder
     scheme = "never" if not prefixed else "always" if settings.get("legacy") else "first"
-    strip = [{"type": "Strip", "content": " ", "start": 1, "stop": 0}] if prefixed else []
+    strip = [STRIP_SPACE] if prefixed else []
     return (
         [],
         [{"type": "Metaspace", "replacement": SPACE, "prepend_scheme": scheme, "split": False}],
