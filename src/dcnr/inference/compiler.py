@@ -88,6 +88,18 @@ class LoRAPair:
     b: LoRAFactor
 
 
+@dataclass(frozen=True, slots=True)
+class AdapterSite:
+    """A matrix product ``y = x @ W.T`` of a decoder, to which served adapters add theirs after the operation with the index ``after``."""
+
+    vnode: VNodeId
+    firsts: Mapping[str, int]
+    """The first column of ``y`` for each parameter whose rows make up W."""
+    x: NDArray
+    y: NDArray
+    after: int
+
+
 @dataclass(slots=True, kw_only=True)
 class Compiler:
     """The state that :mod:`dcnr.inference.layers` builds a decoder in. Training extends it (:mod:`dcnr.qlora.compiler`)."""
@@ -104,6 +116,7 @@ class Compiler:
     """Each token's slot in the KV cache, or without one the length of its sequence; and its position. Buffers have as many rows."""
     adapters: Mapping[VNodeId, Sequence[LoRAPair]] = field(default_factory=dict)
     """The LoRA matrices that are being trained, by the layer that they adapt."""
+    adapter_sites: list[AdapterSite] = field(default_factory=list)
     operations: list[Operation] = field(default_factory=list)
     ropes: dict[Rope, tuple[RopeTable, NDArray]] = field(default_factory=dict)
     """For each kind of RoPE, its table and the buffer that gets the table's rows for the step's positions."""

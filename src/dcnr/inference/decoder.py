@@ -6,11 +6,13 @@ import itertools
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
+from dcnr.inference.adapters import ServedAdapter, adapter_operations
 from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Weights
 from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import add_layer, is_view
@@ -18,7 +20,7 @@ from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import NDArray, aligned
 from dcnr.kernels.matrix import Parameter
 from dcnr.kernels.packing import CacheFile, load_matrices
-from dcnr.kernels.program import programs
+from dcnr.kernels.program import Operation, programs
 from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import serving_bytes, state_of, why_no_kv_cache
@@ -27,6 +29,18 @@ from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
 Value = tuple[VNodeId, int]
 """An activation, identified by its VNode and output slot."""
+_CACHED_PROGRAMS: Final = 16
+"""Number of combinations of adapters whose programs a decoder keeps."""
+
+
+class _Programs(NamedTuple):
+    """A decoder's operations with those of some adapters."""
+
+    whole: list[Callable[[int], None]]
+    body: list[Callable[[int], None]]
+    """The operations up to the last VNode with state, which every token needs."""
+    head: list[Callable[[int], None]]
+    """The later operations, which only a token's logits need."""
 
 
 def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:
@@ -39,8 +53,8 @@ def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[
 class Decoder:
     """A model compiled for inference, with its KV cache. Prefill, decode and recomputation after a failover are all the same :meth:`step`.
 
-    It is batch-invariant: a token's bits depend only on the tokens before it, not on the rest of the batch or on earlier steps. It is not
-    thread-safe. If a VNode runs in torch, call :func:`dcnr.compute.environment.prepare` first.
+    It is batch-invariant: a token's bits depend only on the tokens before it and on its adapter, not on the rest of the batch, other adapters or
+    earlier steps. It is not thread-safe. If a VNode runs in torch, call :func:`dcnr.compute.environment.prepare` first.
     """
 
     def __init__(
@@ -78,6 +92,10 @@ class Decoder:
             context=self.context,
         )
         self._locations, self._tokens = compiler.locations, np.zeros(MAX_TOKENS, np.int64)
+        self._owners = np.zeros(MAX_TOKENS, np.int64)
+        """The number of each token's adapter."""
+        self._adapters: dict[int, list[tuple[int, Operation]]] = {0: []}
+        self._programs: dict[frozenset[int], _Programs] = {}
         self._build(network, infos, compiler)
         self._ropes = tuple(compiler.ropes.values())
 
@@ -116,22 +134,49 @@ class Decoder:
             if state_of(info):
                 split, self._live = len(compiler.operations), [self._tokens, self._locations, *buffers.live()]
         self._outputs = [buffers[value] for value in results]
-        operations = compiler.operations
-        self._whole, self._body, self._head = (
-            programs(part, MAX_TOKENS, self.backend.threads, self.backend.target)
-            for part in (operations, operations[:split], operations[split:])
-        )
-        """All operations; those up to the last VNode with state, which every token needs; and the later ones, which only its logits need."""
+        self._operations, self._split, self._sites = compiler.operations, split, compiler.adapter_sites
+        self._live.append(self._owners)
+
+    # --- adapters --------------------------------------------------------------------------------------------
+
+    def add_adapter(self, number: int, adapter: ServedAdapter) -> None:
+        """Makes an adapter available to :meth:`step`. Number 0 applies by default. Raises :class:`ComputeError` if it does not fit."""
+        self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, self.backend.target)]
+        self._programs.clear()
+
+    def remove_adapter(self, number: int) -> None:
+        self._adapters.pop(number, None)
+        self._programs.clear()
+
+    def _programs_with(self, numbers: Collection[int]) -> _Programs:
+        """Returns the programs for a batch, which have no calls for adapters that it does not use."""
+        if (key := frozenset(filter(self._adapters.get, numbers))) not in self._programs:
+            if len(self._programs) == _CACHED_PROGRAMS:
+                del self._programs[next(iter(self._programs))]
+            groups = [[operation] for operation in self._operations]
+            for number in sorted(key):
+                for after, operation in self._adapters[number]:
+                    groups[after].append(operation)
+            parts = ([*itertools.chain(*part)] for part in (groups, groups[: self._split], groups[self._split :]))
+            self._programs[key] = _Programs(
+                *(programs(part, MAX_TOKENS, self.backend.threads, self.backend.target) for part in parts)
+            )
+        return self._programs[key]
 
     # --- steps -----------------------------------------------------------------------------------------------
 
     def step(
-        self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[NDArray] = ()
+        self,
+        rows: Sequence[Row],
+        logits_rows: Sequence[int] | None = None,
+        entering: Sequence[NDArray] = (),
+        adapters: Mapping[int, int] | None = None,
     ) -> tuple[NDArray, ...]:
         """Computes rows and caches their keys and values. Returns the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
 
         :meth:`KVCache.place` says which rows are allowed. A pipeline stage takes ``entering`` [rows, ..], and unless it is the last one, it
-        returns :attr:`leaving` for all rows instead. Raises :class:`ComputeError` for invalid arguments.
+        returns :attr:`leaving` for all rows instead. ``adapters``: by slot, the number of its adapter, which must stay the same for a
+        sequence; by default 0. Raises :class:`ComputeError` for invalid arguments.
         """
         wanted = range(len(rows)) if logits_rows is None or self.leaving else logits_rows
         shapes = [(len(rows), *buffer.shape[1:]) for buffer in self._inputs]
@@ -141,12 +186,16 @@ class Decoder:
             )
         if any(a >= b for a, b in itertools.pairwise((-1, *wanted, len(rows)))):
             raise ComputeError(f"expected logits for ascending rows below {len(rows)}")
+        owners = [adapters.get(slot, 0) if adapters else 0 for slot, _, _ in rows]
+        if unknown := set(owners) - self._adapters.keys():
+            raise ComputeError(f"the decoder has no adapter {min(unknown)}")
         self.kv_cache.place(rows)
         outputs = tuple(np.empty((len(wanted), *buffer.shape[1:]), np.float32) for buffer in self._outputs)
         done = 0
         for first in range(0, len(rows), MAX_TOKENS):
             end = min(first + MAX_TOKENS, len(rows))
             chosen = [row - first for row in wanted if first <= row < end]
+            self._owners[: end - first] = owners[first:end]
             self._run(np.array(rows[first:end], np.int64), chosen, [value[first:end] for value in entering])
             for output, buffer in zip(outputs, self._outputs, strict=True):
                 output[done : done + len(chosen)] = buffer[: len(chosen)]
@@ -160,12 +209,13 @@ class Decoder:
             buffer[:count] = value
         for table, buffer in self._ropes:
             buffer[:count] = table[rows[:, 1]]
-        for program in self._whole if len(chosen) == count else self._body:
+        whole, body, head = self._programs_with(set(self._owners[:count].tolist()))
+        for program in whole if len(chosen) == count else body:
             program(count)
         if 0 < len(chosen) < count:
             for buffer in self._live:
                 buffer[: len(chosen)] = buffer[chosen]
-            for program in self._head:
+            for program in head:
                 program(len(chosen))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from dcnr.inference.compiler import Backward, Compiler, LoRAFactor
+from dcnr.inference.compiler import AdapterSite, Backward, Compiler, LoRAFactor
 from dcnr.kernels import adapters, linear_backward
 from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.linear import quantize
@@ -26,16 +26,20 @@ def linear(
 ) -> Backward:
     """Appends ``y = x @ W.T + bias``, where the VNode's parameters ``names`` are the rows of W, and adds their adapters' products."""
     matrix, adapted = compiler.matrix(info, *names), []
+    firsts = {
+        name: sum(spec.shape[0] for spec in info.parameters if spec.name in names[:at]) for at, name in enumerate(names)
+    }
     for pair in compiler.adapters.get(info.node.id, ()):
         if pair.matrix in names:
-            earlier = names[: names.index(pair.matrix)]
-            first = pair.first + sum(spec.shape[0] for spec in info.parameters if spec.name in earlier)
+            first = pair.first + firsts[pair.matrix]
             low = compiler.saved("low rank", len(flat(x)), len(pair.a.matrix))
             compiler.call(adapters.shrink, x=flat(x), matrix=pair.a.scaled, low=low)
             adapted.append((pair, low, slice(first, first + len(pair.b.scaled))))
     _matmul(compiler, flat(x), matrix, compiler.weights.read(info, *biases), flat(y))
     for pair, low, outputs in adapted:
         compiler.call(adapters.expand, low=low, matrix=pair.b.matrix, y=flat(y)[:, outputs])
+    if compiler.kv_cache is not None:
+        compiler.adapter_sites.append(AdapterSite(info.node.id, firsts, flat(x), flat(y), len(compiler.operations) - 1))
 
     def backward(dy: NDArray) -> Sequence[NDArray]:
         dx = compiler.gradient(x)

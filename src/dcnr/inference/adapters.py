@@ -1,0 +1,88 @@
+"""LoRA adapters that are served beside the weights of their base, as in Punica (Chen et al., 2023): each token of a batch has its own."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.inference.compiler import AdapterSite
+from dcnr.kernels.adapters import expand_owned, shrink_owned
+from dcnr.kernels.binding import NDArray, aligned, blocks
+from dcnr.kernels.language import LANES
+from dcnr.kernels.matrix import Parameter, read_rows
+from dcnr.kernels.program import Operation
+from dcnr.kernels.target import Target
+from dcnr.model.declarations import AdapterPart
+from dcnr.model.network import Network
+
+
+@dataclass(frozen=True, slots=True)
+class ServedPair:
+    """One pair of LoRA matrices as the kernels read it."""
+
+    part: AdapterPart
+    a: NDArray
+    """A times the adapter's scale, [rank, columns]."""
+    b: NDArray
+    """B as [chunks of its rows, rank, LANES], so that it is read from front to back."""
+
+
+ServedAdapter = Mapping[VNodeId, Sequence[ServedPair]]
+"""An adapter's matrices, by the layer that they adapt."""
+
+
+def read_adapter(
+    trained: Network, weights: Mapping[str, Parameter], skipped: Collection[VNodeId] = ()
+) -> ServedAdapter:
+    """Reads the adapter of ``trained``, without the layers ``skipped``. Raises :class:`ComputeError` unless its weights are finite."""
+
+    def read(layer: VNodeId, part: AdapterPart) -> ServedPair:
+        adapter = trained.adapters[layer]
+        a, b = (read_rows([weights[key]], key) for key in (f"{adapter.vnode}.{part.a}", f"{adapter.vnode}.{part.b}"))
+        pair = ServedPair(part, aligned(a.shape, a.dtype), aligned((blocks(part.rows, LANES), len(b), LANES), b.dtype))
+        np.multiply(a, np.float32(adapter.scale), out=pair.a)
+        pair.b[:] = np.pad(b, ((0, 0), (0, -part.rows % LANES))).reshape(len(b), -1, LANES).swapaxes(0, 1)
+        return pair
+
+    layers = (layer for layer in trained.adapters if layer not in skipped)
+    return {layer: [read(layer, part) for part in trained.adapters[layer].parts] for layer in layers}
+
+
+def adapter_operations(
+    adapter: ServedAdapter, sites: Sequence[AdapterSite], owners: NDArray, owner: int, target: Target | None
+) -> Iterator[tuple[int, Operation]]:
+    """Yields the operations that add an adapter's products for the tokens whose entry in ``owners`` is ``owner``, each with the index of
+    the base's operation that it follows. Raises :class:`ComputeError` if an adapted matrix has no site."""
+    by_matrix = {(site.vnode, name): site for site in sites for name in site.firsts}
+    lows: dict[tuple[int, int], NDArray] = {}
+    for layer, pairs in adapter.items():
+        for pair in pairs:
+            if (site := by_matrix.get((layer, pair.part.matrix))) is None:
+                raise ComputeError(f"the adapter of VNode {layer} cannot be served beside its weights: merge it")
+            first, repeats = site.firsts[pair.part.matrix] + pair.part.first, len(site.x) // len(owners)
+            y = site.y[:, first : first + pair.part.rows]
+            if target is None:
+                yield site.after, _without_kernels(pair, site.x, y, owners, owner)
+                continue
+            if (shape := (len(y), len(pair.a))) not in lows:
+                lows[shape] = aligned(shape, np.float32)
+            common: dict[str, NDArray | int] = {
+                "owners": owners,
+                "owner": owner,
+                "repeats": repeats,
+                "low": lows[shape],
+            }
+            yield site.after, shrink_owned.bind(target, **common, x=site.x, matrix=pair.a)
+            yield site.after, expand_owned.bind(target, **common, matrix=pair.b, y=y)
+
+
+def _without_kernels(pair: ServedPair, x: NDArray, y: NDArray, owners: NDArray, owner: int) -> Operation:
+    def run(count: int) -> None:
+        for row in np.flatnonzero(np.repeat(owners[:count] == owner, len(x) // len(owners))):
+            y[row] += ((pair.a * x[row]).sum(axis=1)[:, None] * pair.b).sum(axis=1).ravel()[: y.shape[1]]
+
+    return run
