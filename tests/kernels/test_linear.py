@@ -9,7 +9,7 @@ from dcnr.kernels import arithmetic, linear
 from dcnr.kernels.binding import kernel
 from dcnr.kernels.language import loop
 from dcnr.kernels.packing import pack
-from dcnr.model.weight_formats import GROUP, WEIGHT_FORMATS
+from dcnr.model.weight_formats import GROUP, WEIGHT_FORMATS, precisions
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, noise, poisoned, run
 
 MAGNITUDES = st.sampled_from([0.0, 1e-9, 1.0, 1.0, 1e9])
@@ -49,7 +49,7 @@ def test_a_nearly_constant_column_that_meets_outliers_gets_small_steps():
     )
 
 
-@pytest.mark.parametrize("precision", WEIGHT_FORMATS)
+@pytest.mark.parametrize("precision", precisions())
 @SEEDED
 @given(SEEDS, st.integers(1, 21), WIDTHS, WIDTHS, MAGNITUDES, MAGNITUDES)
 def test_products(precision, seed, rows, outputs, width, size, weight_size):
@@ -74,7 +74,7 @@ def test_the_largest_integer_sums_do_not_overflow(target):
     np.testing.assert_allclose(found, 4096 * signs * signs.T, rtol=1e-5)
 
 
-@pytest.mark.parametrize("precision", WEIGHT_FORMATS)
+@pytest.mark.parametrize("precision", precisions())
 @pytest.mark.parametrize("value", [np.nan, np.inf, -np.inf])
 def test_an_activation_that_is_not_finite_is_not_quantized_away(precision, value):
     x = noise(1, 2, 70)

@@ -18,7 +18,7 @@ from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
-from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.model.weight_formats import precisions
 from dcnr.roles.state import state_folder
 from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
 
@@ -70,8 +70,8 @@ ServePrecisionOption = Annotated[
 
 
 def check_precision(precision: str) -> None:
-    if precision not in ("", *WEIGHT_FORMATS):
-        *others, last = WEIGHT_FORMATS
+    if precision not in ("", *precisions()):
+        *others, last = precisions()
         raise UsageError(f"--serve-precision {precision}: expected {', '.join(others)} or {last}")
 
 

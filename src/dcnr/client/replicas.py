@@ -17,7 +17,7 @@ from dcnr.ids import NetworkId, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.inference_memory import max_context, memory
-from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
@@ -72,7 +72,7 @@ def expected_context(network: Network | Definition, precision: str, nodes: Seque
         return declared_length(network)
     if why_no_kv_cache(network):
         return declared_length(network.definition)
-    needs = memory(network, precision, limits)
+    needs = memory(network, precision_for(network, precision), limits)
     lengths = [
         min(needs.context(free), needs.longest if LONG_CONTEXT in node.capabilities.features else needs.declared)
         for node in nodes

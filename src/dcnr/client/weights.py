@@ -13,6 +13,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
+from dcnr.model.tensor_types import is_quantized
 from dcnr.session.release import Release
 from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
     Array = np.ndarray[Any, Any]
 
-_DTYPES = {"F32": "float32", "F64": "float64", "BF16": "uint16", "F16": "float16", "I64": "int64"}
+_DTYPES = {"F32": "float32", "F64": "float64", "BF16": "uint16", "F16": "float16", "I64": "int64", "U8": "uint8"}
 """Maps the dtype names of safetensors to those of numpy."""
 _WEIGHT = "param."
 
@@ -29,7 +30,7 @@ _WEIGHT = "param."
 @dataclass(slots=True, kw_only=True)
 class AsyncWeights:
     """The weights of a release or a checkpoint, with its tokenizer and generation defaults. Iterating loads one VNode at a time. Weights
-    that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values. A LoRA adapter is merged
+    that are stored in bfloat16, which numpy lacks, in float16 or in GGUF blocks are float32 arrays of the same values. A LoRA adapter is merged
     into the weights of its base, which are then all in float32."""
 
     name: str
@@ -91,7 +92,8 @@ class AsyncWeights:
         return _widened(await self.read_stored(vnode))
 
     async def read_stored(self, vnode: VNodeId) -> dict[str, Array]:
-        """The weights of one node in their stored dtype. An array of dtype ``uint16`` has the bits of bfloat16 numbers."""
+        """The weights of one node in their stored dtype. An array of dtype ``uint16`` has the bits of bfloat16 numbers. GGUF blocks
+        are dequantized to float32."""
         holder = self._holders[vnode]
         if self._newest[0] != holder:
             self._newest = holder, self._parts(holder, await self._merged(holder))
@@ -102,7 +104,11 @@ class AsyncWeights:
             yield await self.read(vnode)
 
     async def _merged(self, vnode: VNodeId) -> dict[str, Array]:
+        from dcnr.runtime.gguf_blocks import dequantize
+
         arrays = _arrays(await self.load(vnode))
+        for spec in filter(is_quantized, self._trained.vnodes[vnode].parameters):
+            arrays[spec.name] = await asyncio.to_thread(dequantize, arrays[spec.name], spec.tensor_type)
         if self.lora is not None:
             # Programs load a model in its prevailing dtype, and 16 bits would round much of the adapter's change away.
             arrays = await asyncio.to_thread(_widened, arrays)

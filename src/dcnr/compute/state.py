@@ -117,9 +117,8 @@ class VNodeState:
 
         Raises :class:`ComputeError` naming the VNode and the tensor unless the object holds the model's weights.
         """
-        expected = {key: kind for key, kind in layout(network, recipe, vnode).items() if key.startswith("param.")}
         try:
-            weights = read_weights(source, expected, arithmetic_of(network))
+            weights = read_weights(source, network.vnodes[vnode].parameters, arithmetic_of(network))
         except (ValueError, RecursionError) as error:
             raise ComputeError(f"VNode {vnode}: state object refused: {error}", vnode) from error
         return _first_state(network, recipe, vnode, weights, training=training)

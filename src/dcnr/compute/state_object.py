@@ -8,13 +8,17 @@ from __future__ import annotations
 import math
 import mmap
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 import numpy as np
 
 from dcnr.compute.arithmetic import Arithmetic
 from dcnr.compute.tensors import Tensor, dtype_name, view
+from dcnr.model.node_type import ParameterSpec
+from dcnr.model.tensor_types import is_quantized
+from dcnr.runtime.gguf_blocks import dequantize
+from dcnr.runtime.tensors import as_array
 from dcnr.session import state_format
 from dcnr.session.state_format import ITEM_BYTES, NAMES
 
@@ -23,8 +27,6 @@ TensorLayout = Mapping[str, tuple[str, tuple[int, ...]]]
 
 _SAFETENSORS = NAMES | {"int8": "I8", "int16": "I16", "int32": "I32"}
 _STORED = {stored: dtype for dtype, stored in _SAFETENSORS.items()}
-_NARROWER = {"float32": ("F16", "BF16"), "float64": ("F16", "BF16", "F32")}
-"""For a dtype, the other stored dtypes all of whose numbers it has."""
 
 
 def opening(
@@ -78,24 +80,19 @@ class StateObject:
             self._parts = [memoryview(memory)]
 
 
-def read_weights(source: bytes | memoryview, expected: TensorLayout, arithmetic: Arithmetic) -> dict[str, Tensor]:
-    """Like :func:`read`, but ignores the tensors of the optimizer, and converts weights of smaller dtypes, which loses nothing."""
+def read_weights(
+    source: bytes | memoryview, specs: Sequence[ParameterSpec], arithmetic: Arithmetic
+) -> dict[str, Tensor]:
+    """Like :func:`read`, but ignores the tensors of the optimizer, and converts smaller dtypes and GGUF blocks, which loses nothing."""
     data = memoryview(source).cast("B")
-    header, start = state_format.read_header(data)
-    for key in sorted({key for key in header if key.startswith("param.")} ^ expected.keys()):
-        raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
+    located = state_format.locate_weights(data, len(data), specs)
     tensors: dict[str, Tensor] = {}
-    for key, (dtype, shape) in expected.items():
-        match header[key]:
-            case {"dtype": str(found), "shape": sizes, "data_offsets": [int(first), int(last)]} if (
-                found in (NAMES[dtype], *_NARROWER.get(dtype, ()))
-                and sizes == list(shape)
-                and 0 <= first <= last <= len(data) - start
-                and last - first == math.prod(shape) * ITEM_BYTES[found]
-            ):
-                tensors[key] = arithmetic.from_bytes(data[start + first : start + last], _STORED[found], shape, dtype)
-            case other:
-                raise ValueError(f"tensor {key!r} is {other}, expected {NAMES[dtype]} {list(shape)}")
+    for spec in specs:
+        stored, shape, at = located[spec.name]
+        values = data[at]
+        if is_quantized(spec):
+            stored, values = "F32", dequantize(as_array(values, "uint8", shape), spec.tensor_type).data.cast("B")
+        tensors[f"param.{spec.name}"] = arithmetic.from_bytes(values, _STORED[stored], spec.shape, spec.dtype)
     return tensors
 
 

@@ -14,6 +14,7 @@ from dcnr.inference.decoder import Decoder, served_vnodes
 from dcnr.inference.layers import kernel_family
 from dcnr.inference.sampler import TokenQuery, process_logits
 from dcnr.kernels.binding import NDArray
+from dcnr.kernels.gguf_self_test import why_wrong
 from dcnr.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
@@ -47,7 +48,9 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
 
 
 def backend_for(network: Network, backend: Backend) -> Backend:
-    """Returns ``backend`` if the further kernel families of a model compute their known answers too, or else the fallback."""
+    """Returns ``backend`` if a model's further kernel families and tensor types compute their known answers too, or else the fallback."""
+    if backend.target is not None and (reason := why_wrong(network.tensor_types, backend.target, training=False)):
+        return Backend(target=None, threads=backend.threads, fallback=reason)
     for name in _further_families(network):
         backend = _tested(backend, name, _EXACT)
     return backend

@@ -14,18 +14,20 @@ from typing import Any, Final
 import numpy as np
 
 from dcnr.ids import VNodeId
-from dcnr.kernels.matrix import Parameter
+from dcnr.kernels.matrix import Parameter, Typed
 from dcnr.kernels.packing import CacheFile, matrix_class
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
+from dcnr.model.tensor_types import is_quantized
 from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.runtime.gguf_blocks import dequantize
 from dcnr.runtime.ports import PACKED
 from dcnr.runtime.tensors import widened
 from dcnr.session import state_format
 
 Array = np.ndarray[Any, Any]
-_DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8"}
+_DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8", "U8": "u1"}
 """NumPy's dtype for each stored one. bfloat16 is read as its bits."""
 
 
@@ -53,18 +55,20 @@ class StoredWeights(Mapping[str, Parameter]):
         """``trained``: the rewritten model to whose VNodes the files belong. ``files``: the path or the content of each."""
         self._network, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
-        self._offsets: dict[VNodeId, dict[str, tuple[int, str]]] = {}
+        self._located: dict[VNodeId, state_format.Located] = {}
         self._merged: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
         """The adapted matrices of the layer that was read last."""
         adapters = trained.adapter_vnodes
         for vnode, info in trained.vnodes.items():
             adapted = trained.adapters[vnode].adapted if vnode in trained.adapters else ()
             for spec in () if vnode in adapters else info.parameters:
-                whole = _LazyRows(
-                    spec.shape, partial(self._read_merged if spec.name in adapted else self._read, vnode, spec)
-                )
+                typed = spec.tensor_type and spec.name not in adapted
+                read = self._read_stored if typed else self._read_merged if spec.name in adapted else self._read
+                whole = _LazyRows(spec.shape, partial(read, vnode, spec))
                 for node, rows in as_nodes(trained, vnode, spec, whole, _LazyRows.part):
-                    self._parameters[f"{node}.{spec.name}"] = rows
+                    self._parameters[f"{node}.{spec.name}"] = (
+                        Typed(spec.tensor_type, rows.shape, rows) if typed else rows
+                    )
 
     def __getitem__(self, key: str) -> Parameter:
         return self._parameters[key]
@@ -90,41 +94,27 @@ class StoredWeights(Mapping[str, Parameter]):
         return self._merged[1][spec.name][first:end]
 
     def _read(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
-        if vnode not in self._offsets:
-            self._offsets[vnode] = self._locate(vnode)
-        (offset, dtype), row = self._offsets[vnode][spec.name], math.prod(spec.shape[1:])
-        rows = _elements(
-            self._files[vnode], dtype, (end - first) * row, offset + first * row * np.dtype(dtype).itemsize
-        )
-        return (rows if rows.itemsize > 2 else widened(rows)).reshape(end - first, *spec.shape[1:])
+        rows = self._read_stored(vnode, spec, first, end)
+        if is_quantized(spec):
+            return dequantize(rows, spec.tensor_type)
+        return rows if rows.itemsize > 2 else widened(rows)
 
-    def _locate(self, vnode: VNodeId) -> dict[str, tuple[int, str]]:
-        """Validates the header of a VNode's file, and returns the offset and dtype of each parameter."""
+    def _read_stored(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
+        if vnode not in self._located:
+            self._located[vnode] = self._locate(vnode)
+        stored, shape, at = self._located[vnode][spec.name]
+        row = math.prod(shape[1:])
+        offset = at.start + first * row * state_format.ITEM_BYTES[stored]
+        return _elements(self._files[vnode], _DTYPES[stored], (end - first) * row, offset).reshape(-1, *shape[1:])
+
+    def _locate(self, vnode: VNodeId) -> state_format.Located:
+        """Validates the header of a VNode's file, and returns where its parameters are."""
         if vnode not in self._files:
             raise ValueError(f"the weights of VNode {vnode} are missing")
-        file, specs = (
-            self._files[vnode],
-            {f"param.{spec.name}": spec for spec in self._network.vnodes[vnode].parameters},
-        )
+        file = self._files[vnode]
         size_bytes = Path(file).stat().st_size if isinstance(file, str) else len(file)
-        header, start = state_format.read_header(
-            _elements(file, "u1", min(size_bytes, state_format.HEADER_BYTES_MOST), 0).data
-        )
-        for key in sorted({key for key in header if key.startswith("param.")} ^ specs.keys()):
-            raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
-        offsets = {}
-        for key, spec in specs.items():
-            match header[key]:
-                case {"dtype": str(dtype), "shape": shape, "data_offsets": [int(first), int(last)]} if (
-                    dtype in _DTYPES
-                    and shape == list(spec.shape)
-                    and 0 <= first <= last <= size_bytes - start
-                    and last - first == spec.elements * state_format.ITEM_BYTES[dtype]
-                ):
-                    offsets[spec.name] = start + first, _DTYPES[dtype]
-                case other:
-                    raise ValueError(f"tensor {key!r} is {other}, expected floats of the shape {list(spec.shape)}")
-        return offsets
+        begin = _elements(file, "u1", min(size_bytes, state_format.HEADER_BYTES_MOST), 0)
+        return state_format.locate_weights(begin.data, size_bytes, self._network.vnodes[vnode].parameters)
 
 
 def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:

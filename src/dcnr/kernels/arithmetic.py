@@ -8,9 +8,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dcnr.kernels.language import (
+    BF16,
     F16,
     F32,
     F64,
+    I8,
     I16,
     I32,
     I64,
@@ -22,6 +24,7 @@ from dcnr.kernels.language import (
     intrinsic,
     select,
     target,
+    vector,
     zeros,
 )
 
@@ -93,6 +96,24 @@ def square(x: Value) -> Value:
     return x * x
 
 
+def magnitude(x: Value) -> Value:
+    return (x.view(I32) & 0x7FFFFFFF).view(F32)
+
+
+def look_up(table: Sequence[int], codes: Value) -> Value:
+    """Returns the entries for a register of int16 ``codes`` from a table of 16 unsigned bytes, of which the first is 0."""
+    assert table[0] == 0, "the high byte of each code selects it"
+    if shuffle := target().byte_shuffle:
+        indexes = codes.view(I8)
+        entries = vector(list(table) * (indexes.lanes // len(table)), I8)
+        return intrinsic(shuffle, I8, indexes.lanes, entries, indexes).view(I16)
+    found = [constant(entry, I16) for entry in table]
+    for bit in (1, 2, 4, 8):
+        clear = (codes & bit).equals(0)
+        found = [select(clear, low, high) for low, high in zip(found[::2], found[1::2], strict=True)]
+    return found[0]
+
+
 def int16_scale(magnitude: Value) -> Value:
     """The quantization scale that maps ``magnitude`` to :data:`INT16_RANGE`."""
     return at_least(magnitude / INT16_RANGE, LEAST_SCALE)
@@ -142,7 +163,9 @@ def normal_cdf(x: Value) -> Value:
 
 
 def widen(x: Value) -> Value:
-    """Converts finite fp16 values to float32, exactly."""
+    """Converts finite fp16 and bfloat16 values to float32, exactly."""
+    if x.kind == BF16:
+        return (x.view(I16).cast("zext", I32) << 16).view(F32)
     if x.kind != F16:
         return x
     if target().fma:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from dcnr.kernels.language import F16, F32, I8, I16, I32, I64, Array, Index, Value, trace
+from dcnr.kernels.language import BF16, F16, F32, I8, I16, I32, I64, Array, Index, Value, trace
 from dcnr.kernels.target import Target, compile_function
 
 NDArray = np.ndarray[Any, Any]
@@ -20,7 +20,8 @@ Sizes = Mapping[str, int]
 """The sizes of a call's named axes, and its integer arguments."""
 ROWS: Final = "rows"
 """Name of the axis that has the tokens of a step. A kernel sees only as many of them as the step has."""
-_KINDS: Final = {"i8": I8, "i16": I16, "i64": I64, "f16": F16, "f32": F32}
+_KINDS: Final = {"i8": I8, "i16": I16, "i64": I64, "f16": F16, "u16": BF16, "f32": F32}
+"""The element type of each dtype. NumPy lacks bfloat16, so uint16 holds its bits."""
 _LARGEST_AXIS: Final = 2**31 - 1
 
 

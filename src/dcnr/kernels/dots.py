@@ -49,6 +49,8 @@ class Prefetcher:
 
     pointer: Variable
     pace_bytes: Index
+    lines: int = 0
+    """Cache lines that each step prefetches; 0 = as many as it reads."""
 
 
 def pair_of(kind: str) -> int:
@@ -89,38 +91,63 @@ def dots(
     passes = width // (columns * registers)
     results: list[list[Value]] = [[] for _ in rows]
     for first in range(0, width, columns * registers):
-        lanes = columns if target().x86 else columns * pair
-        sums = [[Variable(zeros(I32 if integers else F32, lanes)) for _ in range(registers)] for _ in rows]
+        sums = [[RegisterSums(I32 if integers else F32) for _ in range(registers)] for _ in rows]
         for step in loop(0, (length + (count * pair - 1)) // (count * pair)):
             for plane in range(count):
                 ahead = Array(prefetcher.pointer.get(), planes.kind, planes.shape, planes.stride)[plane].pointer
-                for offset in range(0, step_bytes(planes.kind) // passes, _CACHE_LINE):
+                for offset in range(
+                    0, prefetcher.lines * _CACHE_LINE or step_bytes(planes.kind) // passes, _CACHE_LINE
+                ):
                     prefetch(moved(ahead, offset))
                 starts = (step * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
                 weights = [planes[plane].load(start, columns * pair) for start in starts]
                 weights = [part.cast("sext", I16) if part.kind == I8 else widen(part) for part in weights]
                 for row, row_sums in zip(rows, sums, strict=True):
-                    # Four bytes of the row: a float32, or a pair of int16.
-                    word = Array(row.pointer, I32, ()).load(step * count + plane).splat(columns).view(row.kind)
+                    word = row_word(row, step * count + plane)
                     for part, part_sums in zip(weights, row_sums, strict=True):
-                        part_sums.set(_accumulate(part_sums.get(), part, word))
+                        part_sums.add(part, word)
             prefetcher.pointer.set(moved(prefetcher.pointer.get(), (prefetcher.pace_bytes + (passes - 1)) // passes))
         for result, row_sums in zip(results, sums, strict=True):
-            result += (_finished(part_sums.get(), columns) for part_sums in row_sums)
+            totals = [part_sums.take() for part_sums in row_sums]
+            result += [total.cast("sitofp", F32) for total in totals] if integers else totals
     return [concatenate(result) for result in results]
 
 
-def _accumulate(sums: Value, weights: Value, x: Value) -> Value:
-    if x.kind == F32:
-        return fma(weights, x, sums)
-    if not target().x86:
-        return sums + weights.cast("sext", I32) * x.cast("sext", I32)
-    sums += intrinsic(_PMADDWD[target().vector_bytes], I32, sums.lanes, weights, x)
-    # An empty instruction. It keeps LLVM from regrouping the sums, for which the registers would not suffice.
-    return emit(f'call {sums.type} asm sideeffect "", "=v,0"({sums})', sums.kind, sums.lanes)
+def row_word(row: Array, index: Index) -> Value:
+    """Returns four bytes of a row, a float32 or a pair of int16, repeated to fill a register."""
+    return Array(row.pointer, I32, ()).load(index).splat(target().vector_bytes // 4).view(row.kind)
 
 
-def _finished(sums: Value, columns: int) -> Value:
-    if sums.lanes > columns:
-        sums = sums.pick(range(0, sums.lanes, 2)) + sums.pick(range(1, sums.lanes, 2))
-    return sums if sums.kind == F32 else sums.cast("sitofp", F32)
+class RegisterSums:
+    """The running dot products, in int32 or float32, of one row with as many columns as a register holds."""
+
+    def __init__(self, kind: str) -> None:
+        self.columns = target().vector_bytes // 4
+        self._zeros = zeros(kind, self.columns if target().x86 or kind == F32 else 2 * self.columns)
+        self._sums = Variable(self._zeros)
+
+    @staticmethod
+    def of_panel() -> list[RegisterSums]:
+        """Returns the integer sums for all columns of a panel."""
+        return [RegisterSums(I32) for _ in range(4 * PANEL // target().vector_bytes)]
+
+    def add(self, weights: Value, x: Value) -> None:
+        """Adds the products of a step of the columns with a :func:`row_word`."""
+        sums = self._sums.get()
+        if x.kind == F32:
+            sums = fma(weights, x, sums)
+        elif not target().x86:
+            sums += weights.cast("sext", I32) * x.cast("sext", I32)
+        else:
+            sums += intrinsic(_PMADDWD[target().vector_bytes], I32, sums.lanes, weights, x)
+            # An empty instruction. It keeps LLVM from regrouping the sums, for which the registers would not suffice.
+            sums = emit(f'call {sums.type} asm sideeffect "", "=v,0"({sums})', sums.kind, sums.lanes)
+        self._sums.set(sums)
+
+    def take(self) -> Value:
+        """Returns each column's sum, and starts again from zero."""
+        sums = self._sums.get()
+        self._sums.set(self._zeros)
+        if sums.lanes > self.columns:
+            return sums.pick(range(0, sums.lanes, 2)) + sums.pick(range(1, sums.lanes, 2))
+        return sums

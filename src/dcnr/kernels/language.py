@@ -18,9 +18,9 @@ from typing import Final
 
 from dcnr.kernels.target import Target
 
-I8, I16, I32, I64, F16, F32, F64 = "i8", "i16", "i32", "i64", "half", "float", "double"
+I8, I16, I32, I64, F16, BF16, F32, F64 = "i8", "i16", "i32", "i64", "half", "bfloat", "float", "double"
 """Element types, by their names in LLVM."""
-BYTES: Final = {I8: 1, I16: 2, I32: 4, I64: 8, F16: 2, F32: 4, F64: 8}
+BYTES: Final = {I8: 1, I16: 2, I32: 4, I64: 8, F16: 2, BF16: 2, F32: 4, F64: 8}
 LANES: Final = 32
 """Lanes of the vectors in which kernels are written, on every CPU. LLVM splits them into registers, which changes no result."""
 
@@ -93,7 +93,8 @@ class Value:
     __floordiv__, __mod__ = _operator("udiv"), _operator("urem")
     """Division and remainder of integers that are not negative."""
     __and__, __or__, __xor__, __lshift__ = _operator("and"), _operator("or"), _operator("xor"), _operator("shl")
-    __rshift__ = _operator("ashr")
+    __rshift__, shifted_down = _operator("ashr"), _operator("lshr")
+    """Right shifts that fill in the sign, and zeros."""
     __lt__ = _operator("icmp slt", "fcmp olt", compares=True)
     __gt__ = _operator("icmp sgt", "fcmp ogt", compares=True)
     __le__ = _operator("icmp sle", "fcmp ole", compares=True)

@@ -73,7 +73,7 @@ def _products(a: Array, b: Array, at: Value) -> Value:
     requires=lambda sizes: sizes["panels"] == blocks(sizes["outputs"], PANEL),
     x=f"i16|f32[rows, groups, {GROUP}]",
     affine="f32[rows, 2]",
-    weights=f"i8|f16|f32[{PLANES}, panels, groups, {BLOCK}]",
+    weights=f"i8|f16|u16|f32[{PLANES}, panels, groups, {BLOCK}]",
     scales=f"f32[panels, groups, {PANEL}]",
     bias=f"f32[panels, {PANEL}]",
     y="out f32[rows, outputs]",

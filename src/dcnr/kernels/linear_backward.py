@@ -1,4 +1,4 @@
-"""The input gradient of a linear layer, ``dx = dy @ weights``, from the packed int8 matrix of the forward pass.
+"""The input gradient of a linear layer, ``dx = dy @ weights``, from the packed matrix of the forward pass.
 
 The roles in :func:`~dcnr.kernels.dots.dots` are swapped: lanes hold the tokens of a *band*, and weights are broadcast. So only activations
 are transposed. A tile of GROUP inputs by SPAN outputs is dequantized to int16 with one scale. Its columns have a Euclidean length of at most
@@ -7,12 +7,28 @@ are transposed. A tile of GROUP inputs by SPAN outputs is dequantized to int16 w
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, Protocol
 
 from dcnr.kernels.arithmetic import at_least, at_most, fold, int16_scale, sqrt, square, to_int16
 from dcnr.kernels.binding import Sizes, blocks, kernel
 from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, step_bytes
-from dcnr.kernels.language import F32, I16, I32, Array, Value, Variable, loop, prefetch, scratch, select, zeros
+from dcnr.kernels.language import (
+    BYTES,
+    F32,
+    I16,
+    I32,
+    Array,
+    Index,
+    Value,
+    Variable,
+    loop,
+    prefetch,
+    scratch,
+    select,
+    zeros,
+)
 from dcnr.kernels.linear import BLOCK, PLANES
 from dcnr.kernels.program import TASK_COST
 from dcnr.kernels.tiles import row_blocks, transpose
@@ -62,17 +78,65 @@ def quantize(first: Value, end: Value, dy: Array, quantized: Array, affine: Arra
             transpose(Array(quantized[band, span].pointer, I32, (SPAN // 2, PANEL)), pairs)
 
 
-def _cost(sizes: Sizes) -> int:
-    """Understates large products, so that a task has all the bands that can share a tile."""
+GRADIENTS: Final = {"quantized": f"i16[bands, spans, {SPAN * PANEL}]", "affine": f"f32[bands, spans, 2, {PANEL}]"}
+"""The parameters by which a kernel takes the results of :func:`quantize`."""
+
+
+def cost(sizes: Sizes) -> int:
+    """The cost of a backward product. It understates large ones, so that a task has all the bands that can share a tile."""
     return min(sizes["width"] * sizes["panels"] * PANEL, sizes["groups"] * TASK_COST // (_BANDS * PANEL))
+
+
+def covers(sizes: Sizes) -> bool:
+    """Whether the gradients and the groups of a backward product fit its matrix."""
+    return _covers(sizes, sizes["panels"] * PANEL) and sizes["groups"] == blocks(sizes["width"], GROUP)
+
+
+class Tiles(Protocol):
+    """How the backward product reads the weights of one group of inputs and one panel of outputs from a packed matrix."""
+
+    def bounds(self, group: Value, panel: Value) -> Value:
+        """Returns an upper bound of the weights' magnitudes for each output."""
+        ...
+
+    def columns(self, group: Value, panel: Value, factor: Value) -> Iterator[tuple[Index, Value]]:
+        """Loops over the group's inputs, and yields the index of each with its weights times ``factor``, as float32 [PANEL]."""
+        ...
+
+    def prefetch(self, group: Value, panel: Value) -> None: ...
+
+
+@dataclass(frozen=True)
+class Int8Tiles:
+    """The :class:`Tiles` of an int8 matrix in the layout of :mod:`dcnr.kernels.formats.grouped`."""
+
+    weights: Array
+    scales: Array
+
+    def bounds(self, group: Value, panel: Value) -> Value:
+        return self.scales[panel, group].load(0, PANEL) * 127.0
+
+    def columns(self, group: Value, panel: Value, factor: Value) -> Iterator[tuple[Index, Value]]:
+        factors = self.scales[panel, group].load(0, PANEL) * factor
+        for step in loop(0, GROUP // 2):
+            plane = Array(self.weights[step % PLANES, panel, group].pointer, I16, ())
+            pairs = plane.load(step // PLANES * PANEL, PANEL).cast("sext", I32)
+            for index, values in enumerate((pairs << 24 >> 24, pairs >> 8)):
+                yield 2 * step + index, values.cast("sitofp", F32) * factors
+
+    def prefetch(self, group: Value, panel: Value) -> None:
+        for half in (0, PANEL // 2):
+            prefetch(self.scales[panel, group].address(half))
+        for plane in range(PLANES):
+            for at in range(0, BLOCK, 64 // BYTES[self.weights.kind]):
+                prefetch(self.weights[plane, panel, group].address(at))
 
 
 @kernel(
     units="groups rows",
-    cost=_cost,
-    requires=lambda sizes: _covers(sizes, sizes["panels"] * PANEL) and sizes["groups"] == blocks(sizes["width"], GROUP),
-    quantized=f"i16[bands, spans, {SPAN * PANEL}]",
-    affine=f"f32[bands, spans, 2, {PANEL}]",
+    cost=cost,
+    requires=covers,
+    **GRADIENTS,
     weights=f"i8[{PLANES}, panels, groups, {BLOCK}]",
     scales=f"f32[panels, groups, {PANEL}]",
     columns="f32[2, width]",
@@ -81,7 +145,14 @@ def _cost(sizes: Sizes) -> int:
 def matmul(
     first: Value, end: Value, quantized: Array, affine: Array, weights: Array, scales: Array, columns: Array, dx: Array
 ) -> None:
-    """``dx = dy @ weights`` for ``dy`` from :func:`quantize`. A unit is a group of inputs of one token."""
+    """``dx = dy @ weights`` for an int8 matrix."""
+    multiply(first, end, quantized, affine, Int8Tiles(weights, scales), scales.size(0), columns, dx)
+
+
+def multiply(
+    first: Value, end: Value, quantized: Array, affine: Array, tiles: Tiles, panels: Value, columns: Array, dx: Array
+) -> None:
+    """The body of a backward product, for ``dy`` from :func:`quantize`. A unit is a group of inputs of one token."""
     tile, sums, totals = scratch(I16, GROUP, SPAN), scratch(F32, _BANDS, GROUP, PANEL), scratch(F32, _BANDS, PANEL)
     for group, first_band, end_band in row_blocks(first, end, dx.size(0)):
         for top in loop(first_band, end_band, _BANDS):
@@ -91,13 +162,13 @@ def matmul(
                 for line in loop(0, GROUP):
                     sums[band, line].store(0, zeros())
             for span in loop(0, quantized.size(1)):
-                low, high = span * _PANELS, at_most((span + 1) * _PANELS, scales.size(0))
-                scale = _dequantize(tile, weights, scales, group, low, high)
+                low, high = span * _PANELS, at_most((span + 1) * _PANELS, panels)
+                scale = _dequantize(tile, tiles, group, low, high)
                 for band in loop(0, bands):
                     factors, span_sums = (affine[top + band, span, index].load(0, PANEL) for index in (0, 1))
                     totals[band].store(0, totals[band].load(0, PANEL) + span_sums)
                     for panel in loop(high + band * _PANELS // bands, high + (band + 1) * _PANELS // bands):
-                        _prefetch_weights(weights, scales, group, panel)
+                        tiles.prefetch(group, panel)
                     following = quantized[top + (band + 1) % bands, span + (band + 1) // bands]
                     tokens = quantized[top + band, span]
                     # The last band may have so few tokens that half of its lanes suffice.
@@ -109,30 +180,18 @@ def matmul(
                 _store(dx, (top + band) * PANEL, group * GROUP, sums[band], totals[band], columns)
 
 
-def _dequantize(tile: Array, weights: Array, scales: Array, group: Value, first: Value, end: Value) -> Value:
+def _dequantize(tile: Array, tiles: Tiles, group: Value, first: Value, end: Value) -> Value:
     """Fills ``tile`` [inputs, outputs] with a group's weights of some panels, and returns its scale."""
     squares, largest = Variable(zeros()), Variable(zeros())
     for panel in loop(first, end):
-        bounds = scales[panel, group].load(0, PANEL) * 127.0
+        bounds = tiles.bounds(group, panel)
         squares.add(square(bounds))
         largest.set(at_least(bounds, largest.get()))
     scale = int16_scale(at_least(0.5 * sqrt(fold(squares.get())), fold(largest.get(), at_least)))
     for panel in loop(first, end):
-        factors = scales[panel, group].load(0, PANEL) * (1.0 / scale)
-        for step in loop(0, GROUP // 2):
-            plane = Array(weights[step % PLANES, panel, group].pointer, I16, ())
-            pairs = plane.load(step // PLANES * PANEL, PANEL).cast("sext", I32)
-            for index, values in enumerate((pairs << 24 >> 24, pairs >> 8)):
-                tile[2 * step + index].store((panel - first) * PANEL, to_int16(values.cast("sitofp", F32) * factors))
+        for index, weights in tiles.columns(group, panel, 1.0 / scale):
+            tile[index].store((panel - first) * PANEL, to_int16(weights))
     return scale
-
-
-def _prefetch_weights(weights: Array, scales: Array, group: Value, panel: Value) -> None:
-    for half in (0, PANEL // 2):
-        prefetch(scales[panel, group].address(half))
-    for plane in range(PLANES):
-        for at in range(0, BLOCK, 64):
-            prefetch(weights[plane, panel, group].address(at))
 
 
 def _add_products(sums: Array, tokens: Array, tile: Array, length: Value, factors: Value, following: Array) -> None:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
 from dcnr.errors import ComputeError
+from dcnr.kernels import linear, linear_backward
 from dcnr.kernels.binding import Kernel, NDArray, blocks
 from dcnr.model.weight_formats import GROUP, PANEL, WeightFormat
+from dcnr.runtime.gguf_blocks import dequantize
+from dcnr.runtime.tensors import widened
 
 Allocate = Callable[[tuple[int, ...], Any], NDArray]
 """Returns an array of a shape and dtype: new memory, or the next part of a mapped file."""
@@ -25,18 +29,66 @@ class Parameter(Protocol):
     def __getitem__(self, rows: slice, /) -> NDArray: ...
 
 
-def read_rows(parts: Sequence[Parameter], name: str, first: int = 0, end: int | None = None) -> NDArray:
-    """Returns rows of the concatenated ``parts`` as float32. Raises :class:`ComputeError`, with ``name``, unless they are finite."""
+@dataclass(frozen=True, slots=True)
+class Typed:
+    """A :class:`Parameter` with a GGUF tensor type. Its rows are dequantized when they are read."""
+
+    tensor_type: str
+    shape: tuple[int, ...]
+    stored: Parameter
+    """The rows as a release holds them: the bytes of their blocks, or floats, of which bfloat16 is uint16."""
+
+    def __getitem__(self, rows: slice, /) -> NDArray:
+        stored = self.stored[rows]
+        return dequantize(stored, self.tensor_type) if stored.dtype == np.uint8 else widened(stored)
+
+
+def tensor_type(parts: Sequence[Parameter]) -> str:
+    """Returns the GGUF type that all parts of a matrix have; '' = none."""
+    (name,) = {part.tensor_type if isinstance(part, Typed) else "" for part in parts}
+    return name
+
+
+def stored_rows(parts: Sequence[Parameter], first: int, end: int | None) -> NDArray:
+    """Returns rows of the concatenated ``parts``, in their dtype."""
     found, start = [], 0
     for part in parts:
         low, high = max(first - start, 0), part.shape[0] if end is None else min(end - start, part.shape[0])
         found += [part[low:high]] if low < high else []
         start += part.shape[0]
+    return np.concatenate(found)
+
+
+def read_rows(parts: Sequence[Parameter], name: str, first: int = 0, end: int | None = None) -> NDArray:
+    """Returns rows of the concatenated ``parts`` as float32. Raises :class:`ComputeError`, with ``name``, unless they are finite."""
     with np.errstate(over="ignore"):
-        rows = np.concatenate(found, dtype=np.float32)
-    if not np.isfinite(rows).all():
-        raise ComputeError(f"the weights of {name} are not finite: the model cannot be used")
+        rows = stored_rows(parts, first, end).astype(np.float32, copy=False)
+    check_finite(rows, name)
     return rows
+
+
+def check_finite(numbers: NDArray, name: str) -> None:
+    if not np.isfinite(numbers).all():
+        raise ComputeError(f"the weights of {name} are not finite: the model cannot be used")
+
+
+class Calls(Protocol):
+    """The list of kernel calls to which a matrix appends its products, such as :class:`dcnr.inference.compiler.Compiler`."""
+
+    def call(self, kernel: Kernel, **arguments: NDArray | float) -> None: ...
+
+    def temporary(self, name: str, *shape: int, dtype: Any = np.float32) -> NDArray: ...
+
+
+def quantized_gradient(calls: Calls, dy: NDArray) -> dict[str, NDArray]:
+    """Appends the quantization of a linear layer's output gradient, and returns its results as the arguments of a backward product."""
+    shape = blocks(len(dy), PANEL), blocks(dy.shape[1], linear_backward.SPAN)
+    prepared = {
+        "quantized": calls.temporary("quantized gradient", *shape, linear_backward.SPAN * PANEL, dtype=np.int16),
+        "affine": calls.temporary("gradient scales", *shape, 2, PANEL),
+    }
+    calls.call(linear_backward.quantize, dy=dy, **prepared)
+    return prepared
 
 
 class Matrix(ABC):
@@ -56,6 +108,22 @@ class Matrix(ABC):
         self.arrays = self.allocate_arrays(allocate)
         self.columns = allocate((2, self.width), np.float32)
         """The scale and the offset of each column, which :func:`dcnr.kernels.linear.quantize` applies to the activations."""
+
+    @classmethod
+    def for_parts(cls, format: WeightFormat, parts: Sequence[Parameter], allocate: Allocate) -> Matrix:
+        """Allocates a matrix for ``parts``. A format may choose another class for some of them."""
+        return cls(format, parts, allocate)
+
+    def multiply(self, calls: Calls, x: NDArray, bias: NDArray, y: NDArray) -> None:
+        """Appends ``y = x @ weights.T + bias``. ``bias``: [panels, PANEL]."""
+        prepared = calls.temporary("prepared", len(x), self.groups, GROUP, dtype=self.format.activation_dtype)
+        affine = calls.temporary("affine", len(x), 2)
+        calls.call(linear.quantize, x=x, columns=self.columns, y=prepared, affine=affine)
+        calls.call(self.MATMUL, x=prepared, affine=affine, **self.arrays, bias=bias, y=y)
+
+    def multiply_backward(self, calls: Calls, dy: NDArray, dx: NDArray) -> None:
+        """Appends ``dx = dy @ weights``."""
+        calls.call(self.MATMUL_BACKWARD, **quantized_gradient(calls, dy), **self.arrays, columns=self.columns, dx=dx)
 
     @abstractmethod
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:

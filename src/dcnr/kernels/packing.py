@@ -19,8 +19,8 @@ import numpy as np
 
 from dcnr.config import LIMITS
 from dcnr.kernels.binding import NDArray, aligned
-from dcnr.kernels.matrix import Matrix, Parameter
-from dcnr.model.weight_formats import GROUP, WEIGHT_FORMATS
+from dcnr.kernels.matrix import Matrix, Parameter, tensor_type
+from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.runtime.durable import replacing
 
 logger = logging.getLogger(__name__)
@@ -37,7 +37,7 @@ def matrix_class(precision: str) -> type[Matrix]:
 
 def pack(parts: Sequence[Parameter], precision: str, name: str = "a matrix") -> Matrix:
     """Packs the concatenated rows of ``parts``. Raises :class:`ComputeError`, with ``name``, unless they are finite."""
-    matrix = matrix_class(precision)(WEIGHT_FORMATS[precision], parts, aligned)
+    matrix = matrix_class(precision).for_parts(WEIGHT_FORMATS[precision], parts, aligned)
     matrix.fill(parts, name)
     return matrix
 
@@ -82,8 +82,12 @@ def load_matrices(
                 with suppress(OSError):
                     cache.path.unlink()
         try:
-            weights = sum(math.prod(part.shape) for parts in sources.values() for part in parts)
-            size_bytes = weights * WEIGHT_FORMATS[precision].group_bytes / GROUP
+            size_bytes = sum(
+                WEIGHT_FORMATS[precision].matrix_bytes(
+                    sum(part.shape[0] for part in parts), parts[0].shape[1], tensor_type(parts)
+                )
+                for parts in sources.values()
+            )
             if shutil.disk_usage(cache.path.parent).free < size_bytes + LIMITS.cache_spare_bytes:
                 raise OSError(errno.ENOSPC, "the disk is too full")
             if size_bytes > cache.most_bytes:
@@ -130,7 +134,8 @@ def _mapped(cache: CacheFile, sources: Mapping[Key, Sequence[Parameter]], precis
         return np.frombuffer(content[first : first + size_bytes].data, dtype).reshape(shape)
 
     matrices = {
-        key: matrix_class(precision)(WEIGHT_FORMATS[precision], parts, next_array) for key, parts in sources.items()
+        key: matrix_class(precision).for_parts(WEIGHT_FORMATS[precision], parts, next_array)
+        for key, parts in sources.items()
     }
     if end != len(content) or zlib.crc32(content.data) != int.from_bytes(memory[end:], "little"):
         raise ValueError(f"{cache.path} is damaged")

@@ -42,6 +42,8 @@ class Target:
     """Whether x86 intrinsics are used."""
     fma: bool
     """Whether the CPU has fused multiply-add and converts fp16. Otherwise both are emulated exactly."""
+    byte_shuffle: str = ""
+    """The intrinsic that looks up a register of bytes in a table of 16; '' = there is none."""
 
 
 @functools.cache
@@ -74,13 +76,18 @@ def find_target(name: str = NATIVE) -> Target:
             raise UsageError(f"this CPU cannot run kernels for {name}")
         features, present = "", set(needed)
     intrinsics = x86 and name != "generic"
+    vector_bytes = 16 if not intrinsics else 64 if "avx512bw" in present else 32 if "avx2" in present else 16
+    shuffle = {64: "x86.avx512.pshuf.b.512", 32: "x86.avx2.pshuf.b"}.get(vector_bytes, "")
     return Target(
         name=name,
         cpu=cpu,
         features=features,
-        vector_bytes=16 if not intrinsics else 64 if "avx512bw" in present else 32 if "avx2" in present else 16,
+        vector_bytes=vector_bytes,
         x86=intrinsics,
         fma=not x86 or present >= {"fma", "f16c"},
+        byte_shuffle="aarch64.neon.tbl1.v16i8"
+        if llvm.get_process_triple().startswith(("aarch64", "arm64"))
+        else shuffle,
     )
 
 

@@ -28,6 +28,7 @@ from dcnr.model.node_type import (
     taken,
 )
 from dcnr.model.slots import SlotFeed, assign_slots, slot_numbers
+from dcnr.model.tensor_types import TENSOR_TYPES_KEY, typed
 from dcnr.model.types import NAMED_MOST, OPTIMIZER_KEYS, cut, fewer, find_type, nearest, normalise_config
 
 MORE = "and more: fix these first"
@@ -78,7 +79,16 @@ class Validator:
             self.problem(self.nodes[cycle[0]], f"found a cycle: {self._names(cycle)}, expected none")
         else:
             self._infer_shapes(order)
+        self._check_tensor_types()
         return order
+
+    def _check_tensor_types(self) -> None:
+        for position, node in enumerate(self.nodes):
+            if self.output_specs[position] is not None and node.config.get(TENSOR_TYPES_KEY):
+                try:
+                    self.held(position)
+                except Mismatch as mismatch:
+                    self.problem(node, str(mismatch))
 
     def problem(self, subject: Node | None, text: str, at: Position | None = None) -> None:
         if subject is not None:
@@ -392,10 +402,9 @@ class Validator:
     def held(self, position: int) -> tuple[ParameterSpec, ...]:
         kind = self.kinds[position]
         assert kind is not None
-        all_of_them = kind.parameters(self.settled(position))
-        if self.holder_of[position] is None:
-            return all_of_them
-        return tuple(p for p in all_of_them if p.name != kind.tensor)
+        settings, tied = self.settled(position), self.holder_of[position] is not None
+        own = tuple(p for p in kind.parameters(settings) if not tied or p.name != kind.tensor)
+        return typed(own, kind.matrices, settings)
 
     def measured(self, position: int) -> int:
         """Returns the node whose parameters a metric on node ``position`` measures: itself, or its tied weight's owner if it has none."""

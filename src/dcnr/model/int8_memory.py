@@ -7,7 +7,7 @@ from typing import Final
 
 from dcnr.ids import VNodeId
 from dcnr.model.int8_base import output_head
-from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
@@ -22,7 +22,9 @@ def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> i
     """Returns the size of the packed frozen weights of ``vnodes`` (``None`` = all), which processes share; 0 without an int8 base."""
     if not network.int8_base:
         return 0
-    return serving_bytes(network, INT8, network.frozen if vnodes is None else network.frozen.intersection(vnodes))[0]
+    return serving_bytes(
+        network, precision_for(network, INT8), network.frozen if vnodes is None else network.frozen.intersection(vnodes)
+    )[0]
 
 
 def checkpoint_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from itertools import groupby
 
 from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
 from dcnr.model.declarations import StateSpec
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
-from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, WEIGHT_FORMATS
 
 KV_SLOTS = 2 * LIMITS.max_num_seqs
 """Slots of the KV cache. Half of them keep finished sequences, for prefix caching."""
@@ -51,12 +52,24 @@ def kernel_families(info: VNodeInfo) -> tuple[str, ...]:
 
 def matrices_of(info: VNodeInfo) -> tuple[tuple[str, ...], ...]:
     """The matrices of a VNode that are served in the weight format, each as the parameters whose rows it has."""
-    return CATALOGUE[info.node.type].matrices if kernel_families(info) else ()
+    declared = CATALOGUE[info.node.type].matrices if kernel_families(info) else ()
+    return tuple(run for names in declared for run in runs_of_one_type(info, names))
+
+
+def runs_of_one_type(info: VNodeInfo, names: Sequence[str]) -> list[tuple[str, ...]]:
+    """Splits the parameters of a VNode's matrix where their GGUF tensor type changes, because a packed matrix has one type."""
+    types = {spec.name: spec.tensor_type for spec in info.parameters}
+    return [tuple(run) for _, run in groupby(names, types.get)]
 
 
 def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
     """The arrays that a served VNode keeps between decoding steps."""
     return CATALOGUE[info.node.type].state(info.settings) if kernel_families(info) else ()
+
+
+def precision_for(network: Network, asked: str = "") -> str:
+    """Returns the format in which a model is served if a client asks for one ('' = the default). GGUF weights are never converted."""
+    return GGUF_FORMAT.name if network.gguf else asked or DEFAULT_FORMAT.name
 
 
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
@@ -77,7 +90,7 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
         for names in matrices_of(info):
             if parts := [specs.pop(name) for name in names if name in specs]:
                 rows, width = sum(spec.shape[0] for _, spec in parts), parts[0][1].shape[1]
-                sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width)
+                sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width, parts[0][1].tensor_type)
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
         for state in state_of(info):
             state_bytes[state.per] += math.prod(state.shape) * (format.activation_bytes if state.quantized else 4)

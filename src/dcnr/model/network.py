@@ -142,6 +142,16 @@ class Network:
         return frozenset(adapter.vnode for adapter in self.adapters.values())
 
     @property
+    def tensor_types(self) -> list[str]:
+        """The GGUF tensor types (:mod:`dcnr.model.tensor_types`) in which releases store the model's matrices, sorted."""
+        return sorted({spec.tensor_type for info in self.vnodes.values() for spec in info.parameters} - {""})
+
+    @property
+    def gguf(self) -> bool:
+        """Whether any of the model's matrices has a GGUF tensor type."""
+        return bool(self.tensor_types)
+
+    @property
     def parameter_count(self) -> int:
         return sum(p.elements for info in self.vnodes.values() for p in info.parameters)
 

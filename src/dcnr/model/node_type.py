@@ -67,6 +67,8 @@ class ParameterSpec:
     dtype: str
     init: str
     std: float
+    tensor_type: str = ""
+    """The GGUF type in which releases store this matrix (:mod:`dcnr.model.tensor_types`); '' = they store ordinary floats."""
 
     @property
     def elements(self) -> int:

@@ -74,6 +74,11 @@ COMMON_KEYS: Final[tuple[Key, ...]] = (
     ),
     Key(name="shared_weight_alias", kind="str", about="A name under which other VNodes may use this VNode's weight."),
     Key(name="tie_weight_alias", kind="str", about="Use the weight of the VNode with this `shared_weight_alias`."),
+    Key(
+        name="tensor_types",
+        kind="str",
+        about="GGUF types in which releases store this VNode's matrices, as in `weight=Q4_K`. `dcnr model import-gguf` sets it.",
+    ),
 )
 ALIKE_LENGTH_MOST: Final = 64
 """Longest unknown name that gets a "did you mean" suggestion, because the search's work grows with the square of the length."""

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dcnr.model.tensor_types import TENSOR_TYPES
+
 PANEL: Final = 32
 """Number of a matrix's rows that the kernels multiply together. Matrices are padded to whole panels."""
 GROUP: Final = 64
@@ -39,9 +41,16 @@ class WeightFormat:
         """Whether every PNode that serves the format has a paged KV cache. Those that announce no format have none."""
         return bool(self.feature)
 
-    def matrix_bytes(self, rows: int, width: int) -> int:
-        """Returns the size of a packed matrix: whole panels and groups, and a float32 scale and offset for each column."""
-        return (rows + -rows % PANEL) * -(-width // GROUP) * self.group_bytes + 8 * width
+    def matrix_bytes(self, rows: int, width: int, tensor_type: str = "") -> int:
+        """Returns the size of a packed matrix, which keeps any GGUF ``tensor_type``: whole panels and groups, and a float32 scale and
+        offset for each column."""
+        if (kind := TENSOR_TYPES.get(tensor_type)) is None:
+            row_bytes = -(-width // GROUP) * self.group_bytes
+        elif kind.quantized:
+            row_bytes = width // kind.block * kind.packed_block_bytes
+        else:
+            row_bytes = -(-width // GROUP) * (GROUP * kind.block_bytes + 4)
+        return (rows + -rows % PANEL) * row_bytes + 8 * width
 
 
 WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
@@ -72,6 +81,15 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             group_bytes=4 * GROUP + 4,
             known_answer="4eab95d3a70f",
         ),
+        WeightFormat(
+            name="gguf",
+            packing="gguf",
+            weight_dtype="float32",
+            activation_dtype="int16",
+            group_bytes=4 * GROUP + 4,
+            feature="gguf",
+            known_answer="120057b2d13c",
+        ),
     )
 }
 DEFAULT_FORMAT: Final = WEIGHT_FORMATS["int8"]
@@ -80,3 +98,10 @@ FALLBACK_FORMAT: Final = WEIGHT_FORMATS["fp16"]
 """The format that replaces the default if only PNodes without its feature can serve a model."""
 PAGED_KV_CACHE: Final = DEFAULT_FORMAT.feature
 """The feature by which a PNode with a paged KV cache is recognized. Every PNode that announces a format has one."""
+GGUF_FORMAT: Final = WEIGHT_FORMATS["gguf"]
+"""The format of all models with GGUF tensor types, and of no others. Each matrix keeps its type; one without a type is F32."""
+
+
+def precisions() -> list[str]:
+    """Returns the names of the formats among which clients choose."""
+    return [name for name in WEIGHT_FORMATS if name != GGUF_FORMAT.name]

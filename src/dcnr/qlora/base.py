@@ -1,4 +1,4 @@
-"""The frozen weights of a model as the native kernels read them: packed int8 matrices, and all other parameters in float32."""
+"""The frozen weights of a model as the native kernels read them: packed matrices, in int8 or their GGUF types, and all other parameters in float32."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dcnr.kernels.binding import NDArray
 from dcnr.kernels.matrix import Matrix, Parameter, read_rows
 from dcnr.kernels.packing import load_matrices, pack
 from dcnr.model.int8_base import FUSED_HEAD
-from dcnr.model.kv_cache_support import matrices_of
+from dcnr.model.kv_cache_support import matrices_of, precision_for
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
@@ -33,6 +33,12 @@ class FrozenBase:
     """The packed matrices, keyed as :attr:`dcnr.inference.compiler.Compiler.matrices`."""
     others: dict[str, NDArray] = field(default_factory=dict)
     """Gains, biases and learned positions, by ``<node id>.<name>``."""
+
+    precision: str = field(init=False)
+    """The weight format of the matrices."""
+
+    def __post_init__(self) -> None:
+        self.precision = precision_for(self.network, INT8)
 
     @staticmethod
     def mapped(
@@ -49,11 +55,13 @@ class FrozenBase:
         whole, loss = files.keys() == network.frozen, network.definition.costs[0].node_id
         vnodes = [vnode for vnode in served.order if vnode != loss and (whole or vnode in files)]
         rewrites = rewritten(written, [name for name in TRAINING if name in network.rewrites]).rewrites
-        cache = packed_file(written, rewrites, files, vnodes, INT8, Path(next(iter(files.values()))).parent, most_bytes)
+        cache = packed_file(
+            written, rewrites, files, vnodes, base.precision, Path(next(iter(files.values()))).parent, most_bytes
+        )
         with _refusing():
             stored = StoredWeights(replace(network, adapters={}), files)
             sources = Weights(served, stored).matrices(served.vnodes[vnode] for vnode in vnodes)
-            base.matrices.update(load_matrices(sources, INT8, cache))
+            base.matrices.update(load_matrices(sources, base.precision, cache))
             for vnode in files:
                 base._complete(vnode, stored)
         return base
@@ -83,7 +91,7 @@ class FrozenBase:
         for names in matrices:
             keys = weights.keys(info, *(name for name in names if name in own))
             if keys and (key := " ".join(keys)) not in self.matrices:
-                self.matrices[key] = pack([parameters[part] for part in keys], INT8, key)
+                self.matrices[key] = pack([parameters[part] for part in keys], self.precision, key)
         for key in weights.keys(info, *(name for name in own if all(name not in names for names in matrices))):
             self.others[key] = read_rows([parameters[key]], key)
 

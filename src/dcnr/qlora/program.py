@@ -16,11 +16,12 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Compiler, Weights
 from dcnr.kernels.binding import NDArray
+from dcnr.kernels.gguf_self_test import why_wrong
 from dcnr.model.int8_memory import LOGITS_ROWS
-from dcnr.model.lora import INT8
 from dcnr.model.network import Network, Segment
 from dcnr.model.positions import declared_length
 from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.qlora.adapters import AdapterBuffers, Adapters
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.compiler import Arenas, Microbatch, TrainingCompiler
@@ -50,11 +51,14 @@ class KernelProgram:
     """A segment of a model with an int8 base. Any thread may call it; one pass runs at a time. Methods raise :class:`ComputeError`."""
 
     def __init__(self, network: Network, segment: Segment, base: FrozenBase, workspace: Workspace) -> None:
+        assert workspace.backend.target is not None
+        if reason := why_wrong(network.tensor_types, workspace.backend.target, training=True):
+            raise ComputeError(f"{NO_KERNELS}: {reason}")
         self._network, self._segment, self._workspace = network, segment, workspace
         self._adapters = AdapterBuffers(network, segment)
         self._common: dict[str, Any] = {
             "backend": workspace.backend,
-            "format": WEIGHT_FORMATS[INT8],
+            "format": WEIGHT_FORMATS[base.precision],
             "weights": Weights(network, base.others),
             "matrices": base.matrices,
             "kv_cache": None,

@@ -54,13 +54,14 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     from dcnr.compute.numeric_class import requirements
     from dcnr.inference.constraints.matcher import constraints_feature
     from dcnr.model.compatibility import catalogue_digest, offered
+    from dcnr.model.weight_formats import GGUF_FORMAT
     from dcnr.roles.int8_training import why_no_int8_training
     from dcnr.session.recipe import FEATURES, LORA_INT8, PORTABLE
 
     lacking = set() if portable else {PORTABLE}
     if reason := why_no_int8_training():
-        logger.warning("this machine does not train on int8 weights: %s", reason)
-        lacking.add(LORA_INT8)
+        logger.warning("this machine neither trains on int8 weights nor serves GGUF weights: %s", reason)
+        lacking |= {LORA_INT8, GGUF_FORMAT.feature}
     if memory_bytes is None:
         memory_bytes = default_memory_bytes()
         if memory_bytes <= 0:

@@ -1,7 +1,8 @@
 """Encodes and parses the safetensors header of state objects.
 
 A state object is a safetensors file that only contains tensors, ``param.<name>`` and ``optim.<name>.<slot>``, sorted by name and without
-metadata, so equal states have equal bytes. The weights of a release have the same form, without the optimizer's tensors.
+metadata, so equal states have equal bytes. The weights of a release have the same form, without the optimizer's tensors. There, a matrix
+of a quantized GGUF type is a tensor ``U8`` [rows, bytes] of its blocks.
 """
 
 from __future__ import annotations
@@ -11,13 +12,20 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from dcnr.model.node_type import ParameterSpec
+from dcnr.model.tensor_types import TENSOR_TYPES, is_quantized
+
 NAMES = {"float32": "F32", "float64": "F64", "int64": "I64", "bfloat16": "BF16", "float16": "F16"}
 """Safetensors name of each dtype. Only weights of releases have float16."""
-ITEM_BYTES = {"F32": 4, "F64": 8, "I64": 8, "BF16": 2, "F16": 2, "I8": 1, "I16": 2, "I32": 4}
+ITEM_BYTES = {"F32": 4, "F64": 8, "I64": 8, "BF16": 2, "F16": 2, "I8": 1, "I16": 2, "I32": 4, "U8": 1}
+_NARROWER = {"float32": ("F16", "BF16"), "float64": ("F16", "BF16", "F32")}
+"""For a dtype, the other stored dtypes all of whose numbers it has."""
 _LENGTH = 8
 HEADER_BYTES_MOST = 1 << 20
 """Upper bound for the header of a state object: more than the names of a VNode's tensors need."""
 _WEIGHT = "param."
+Located = dict[str, tuple[str, tuple[int, ...], slice]]
+"""The stored dtype, the stored shape and the range of bytes of each parameter in a state object, by name."""
 
 
 def encode_header(
@@ -57,6 +65,34 @@ def read_header(data: bytes | memoryview) -> tuple[dict[str, Any], int]:
     if not isinstance(header, dict):
         raise ValueError("malformed header")
     return header, start
+
+
+def locate_weights(begin: bytes | memoryview, size_bytes: int, specs: Sequence[ParameterSpec]) -> Located:
+    """Returns where the parameters are in a state object of ``size_bytes``.
+
+    Raises ``ValueError`` unless the header in ``begin`` has exactly these parameters, in dtypes that convert to theirs without loss.
+    """
+    header, start = read_header(begin)
+    for key in sorted({key for key in header if key.startswith(_WEIGHT)} ^ {_WEIGHT + spec.name for spec in specs}):
+        raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
+    located = {}
+    for spec in specs:
+        key, dtypes, shape = _WEIGHT + spec.name, (NAMES[spec.dtype], *_NARROWER.get(spec.dtype, ())), spec.shape
+        if is_quantized(spec):
+            dtypes, shape = ("U8",), (shape[0], TENSOR_TYPES[spec.tensor_type].row_bytes(shape[1]))
+        elif spec.tensor_type:
+            dtypes = (spec.tensor_type,)
+        match header[key]:
+            case {"dtype": str(dtype), "shape": sizes, "data_offsets": [int(first), int(last)]} if (
+                dtype in dtypes
+                and sizes == list(shape)
+                and 0 <= first <= last <= size_bytes - start
+                and last - first == math.prod(shape) * ITEM_BYTES[dtype]
+            ):
+                located[spec.name] = dtype, shape, slice(start + first, start + last)
+            case other:
+                raise ValueError(f"tensor {key!r} is {other}, expected {dtypes[0]} {list(shape)}")
+    return located
 
 
 def weights_only(begin: bytes) -> tuple[bytes, int]:

@@ -67,7 +67,7 @@ def _distance(network: Network, ours: Mapping[VNodeId, bytes], folder: Path, ste
 
     squares = norm = 0.0
     for vnode, data in ours.items():
-        specs = {f"param.{spec.name}": (spec.dtype, spec.shape) for spec in network.vnodes[vnode].parameters}
+        specs = network.vnodes[vnode].parameters
         theirs = read_weights((folder / state_file(step, vnode)).read_bytes(), specs, torch_arithmetic)
         for key, tensor in read_weights(data, specs, torch_arithmetic).items():
             squares += float((tensor.double() - theirs[key]).square().sum())

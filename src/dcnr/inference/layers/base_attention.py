@@ -13,9 +13,9 @@ from dcnr.inference.rope import Rope
 from dcnr.kernels import flash_attention, rowwise, rowwise_backward
 from dcnr.kernels.attention import attend, write_cache
 from dcnr.kernels.binding import NDArray
-from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, number, text
+from dcnr.model.types import CATALOGUE
 
 _QK_EPS: Final = 1e-6
 
@@ -29,7 +29,7 @@ def attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y:
     window = (
         min(integer(settings, "window"), compiler.context) if settings.get("window") is not None else compiler.context
     )
-    projection, output = matrices_of(info)
+    projection, output = CATALOGUE[info.node.type].matrices
     qkv = compiler.saved("qkv", tokens, heads + 2 * kv_heads, size)
     of_input = linear(compiler, info, projection, ("q.bias", "k.bias", "v.bias"), inputs[0], qkv.reshape(tokens, -1))
     gain = weights.read(info, "q_norm.weight", "k_norm.weight")

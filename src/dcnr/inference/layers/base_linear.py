@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import accumulate
 
 import numpy as np
 
 from dcnr.inference.compiler import AdapterSite, Backward, Compiler, LoRAFactor
-from dcnr.kernels import adapters, linear_backward
+from dcnr.kernels import adapters, rowwise
 from dcnr.kernels.binding import NDArray, blocks
-from dcnr.kernels.linear import quantize
-from dcnr.kernels.linear_backward import SPAN
 from dcnr.kernels.matrix import Matrix
+from dcnr.model.kv_cache_support import runs_of_one_type
 from dcnr.model.network import VNodeInfo
-from dcnr.model.weight_formats import GROUP, PANEL
+from dcnr.model.weight_formats import PANEL
 
 
 def flat(x: NDArray) -> NDArray:
@@ -25,7 +25,7 @@ def linear(
     compiler: Compiler, info: VNodeInfo, names: Sequence[str], biases: Sequence[str], x: NDArray, y: NDArray
 ) -> Backward:
     """Appends ``y = x @ W.T + bias``, where the VNode's parameters ``names`` are the rows of W, and adds their adapters' products."""
-    matrix, adapted = compiler.matrix(info, *names), []
+    matrices, adapted = [compiler.matrix(info, *run) for run in runs_of_one_type(info, names)], []
     firsts = {
         name: sum(spec.shape[0] for spec in info.parameters if spec.name in names[:at]) for at, name in enumerate(names)
     }
@@ -35,7 +35,9 @@ def linear(
             low = compiler.saved("low rank", len(flat(x)), len(pair.a.matrix))
             compiler.call(adapters.shrink, x=flat(x), matrix=pair.a.scaled, low=low)
             adapted.append((pair, low, slice(first, first + len(pair.b.scaled))))
-    _matmul(compiler, flat(x), matrix, compiler.weights.read(info, *biases), flat(y))
+    bias = compiler.weights.read(info, *biases)
+    for matrix, outputs in _outputs_of(matrices):
+        _matmul(compiler, flat(x), matrix, None if bias is None else bias[outputs], flat(y)[:, outputs])
     for pair, low, outputs in adapted:
         compiler.call(adapters.expand, low=low, matrix=pair.b.matrix, y=flat(y)[:, outputs])
     if compiler.kv_cache is not None:
@@ -43,7 +45,11 @@ def linear(
 
     def backward(dy: NDArray) -> Sequence[NDArray]:
         dx = compiler.gradient(x)
-        _matmul_backward(compiler, flat(dy), matrix, flat(dx))
+        for matrix, outputs in _outputs_of(matrices):
+            into = compiler.temporary("further gradient", *flat(dx).shape) if outputs.start else flat(dx)
+            matrix.multiply_backward(compiler, flat(dy)[:, outputs], into)
+            if outputs.start:
+                compiler.call(rowwise.BINARY["add"], a=flat(dx), b=into, y=flat(dx))
         for pair, low, outputs in adapted:
             given, of_low = flat(dy)[:, outputs], compiler.temporary("low rank gradient", *low.shape)
             compiler.call(adapters.shrink, x=given, matrix=pair.b.scaled, low=of_low)
@@ -53,6 +59,12 @@ def linear(
         return [dx]
 
     return backward
+
+
+def _outputs_of(matrices: Sequence[Matrix]) -> list[tuple[Matrix, slice]]:
+    """Pairs the packed matrices whose rows make up a linear layer with the layer's outputs that each computes."""
+    ends = accumulate(matrix.outputs for matrix in matrices)
+    return [(matrix, slice(end - matrix.outputs, end)) for matrix, end in zip(matrices, ends, strict=True)]
 
 
 def _accumulate(compiler: Compiler, factor: LoRAFactor, low: NDArray, x: NDArray) -> None:
@@ -69,17 +81,4 @@ def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None
 
         compiler.operations.append(torch_layers.matmul(x, matrix, padded_bias, y))
         return
-    prepared = compiler.temporary("prepared", len(x), matrix.groups, GROUP, dtype=compiler.format.activation_dtype)
-    affine = compiler.temporary("affine", len(x), 2)
-    compiler.call(quantize, x=x, columns=matrix.columns, y=prepared, affine=affine)
-    compiler.call(matrix.MATMUL, x=prepared, affine=affine, **matrix.arrays, bias=padded_bias, y=y)
-
-
-def _matmul_backward(compiler: Compiler, dy: NDArray, matrix: Matrix, dx: NDArray) -> None:
-    shape = blocks(len(dy), PANEL), blocks(matrix.outputs, SPAN)
-    prepared = {
-        "quantized": compiler.temporary("quantized gradient", *shape, SPAN * PANEL, dtype=np.int16),
-        "affine": compiler.temporary("gradient scales", *shape, 2, PANEL),
-    }
-    compiler.call(linear_backward.quantize, dy=dy, **prepared)
-    compiler.call(matrix.MATMUL_BACKWARD, **prepared, **matrix.arrays, columns=matrix.columns, dx=dx)
+    matrix.multiply(compiler, x, padded_bias, y)

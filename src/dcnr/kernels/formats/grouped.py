@@ -20,6 +20,7 @@ from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.linear import BLOCK, PLANES
 from dcnr.kernels.matrix import Allocate, Matrix, Parameter, read_rows
 from dcnr.model.weight_formats import GROUP, PANEL
+from dcnr.runtime.tensors import widened
 
 _BLOCK_ELEMENTS: Final = 1 << 17
 """Elements that are quantized at a time, so that they stay in the CPU's cache. It does not influence the result."""
@@ -60,21 +61,25 @@ class GroupedMatrix(Matrix):
             )
             values, scales = _quantize(block, weights.dtype)
             self.arrays["scales"][first : first + count] = scales.swapaxes(1, 2)
-            units = _units(values).reshape(count, PANEL, -1, PLANES)
-            self._steps()[:, first : first + count] = units.transpose(3, 0, 2, 1)
+            self.store(first, values.reshape(count * PANEL, -1))
+
+    def store(self, first: int, values: NDArray) -> None:
+        """Writes ``values`` [whole panels of rows, groups * GROUP] to the packed weights, from the panel ``first`` on."""
+        units = _units(values).reshape(len(values) // PANEL, PANEL, -1, PLANES)
+        self._steps()[:, first : first + len(units)] = units.transpose(3, 0, 2, 1)
 
     def dequantize(self, indexes: NDArray) -> NDArray:
         panels, lanes = np.divmod(indexes, PANEL)
         steps = self._steps()[:, panels, :, lanes].swapaxes(1, 2)
         groups = np.ascontiguousarray(steps).view(self.format.weight_dtype).reshape(len(indexes), -1, GROUP)
-        scaled: NDArray = groups * self.arrays["scales"][panels, :, lanes, None]
+        scaled: NDArray = widened(groups) * self.arrays["scales"][panels, :, lanes, None]
         return scaled.reshape(len(indexes), -1)
 
     def dequantize_panels(self, first: int, end: int) -> NDArray:
         weights = self.arrays["weights"][:, first:end]
         pair = 2 if weights.dtype == np.int8 else 1
         planes = weights.reshape(PLANES, end - first, self.groups, -1, PANEL, pair)
-        values = planes.transpose(1, 2, 3, 0, 5, 4).astype(np.float32, order="C").reshape(-1, self.groups, GROUP, PANEL)
+        values = widened(planes.transpose(1, 2, 3, 0, 5, 4).copy()).reshape(-1, self.groups, GROUP, PANEL)
         values *= self.arrays["scales"][first:end, :, None]
         return values.reshape(end - first, -1, PANEL)
 

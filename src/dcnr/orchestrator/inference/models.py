@@ -15,7 +15,7 @@ from dcnr.errors import DCNRError, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.precision import default_precision
@@ -63,9 +63,9 @@ class ServedModels:
     async def follow(self, request: int, message: m.FollowReplicas, find: FindVersion) -> None:
         """Streams a model's replicas to a client, now and after every change. Raises the errors of ``find``, and :class:`UsageError`."""
         precision = message.precision
-        if precision and precision not in WEIGHT_FORMATS:
+        if precision and precision not in precisions():
             raise UsageError(
-                f"precision: expected one of {', '.join(WEIGHT_FORMATS)}, found {precision!r}", argument="precision"
+                f"precision: expected one of {', '.join(precisions())}, found {precision!r}", argument="precision"
             )
         key = message.target, precision
         if key not in self._subscriptions:
@@ -94,6 +94,8 @@ class ServedModels:
 
     async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
         weights = await find(name, precision)
+        if weights.network.gguf:
+            return weights.in_precision(GGUF_FORMAT.name)
         return weights.in_precision(precision or self._default_precision(name, weights))
 
     def _default_precision(self, name: str, weights: ModelVersion) -> str:

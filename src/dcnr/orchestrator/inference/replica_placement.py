@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.lora import INT8
 from dcnr.model.memory import mb
-from dcnr.model.weight_formats import FALLBACK_FORMAT, PAGED_KV_CACHE, WeightFormat
+from dcnr.model.weight_formats import FALLBACK_FORMAT, GGUF_FORMAT, PAGED_KV_CACHE, WeightFormat
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
@@ -130,6 +130,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
     if need.lora and LORA not in node.capabilities.features:
         return "too old to serve LoRA adapters, upgrade it"
     if need.format.feature not in ("", *node.capabilities.features):
+        if need.format == GGUF_FORMAT:
+            return "without the native kernels for GGUF weights, upgrade it or see `dcnr doctor` there"
         return f"too old to serve {need.format.name} weights, upgrade it or ask for {FALLBACK_FORMAT.name}"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:

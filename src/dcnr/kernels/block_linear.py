@@ -1,0 +1,217 @@
+"""The kernels of a linear layer whose matrix has a quantized GGUF type (:mod:`dcnr.kernels.block_layout`).
+
+The sum of a block's integer products, times their subscales, is exact in int32: a subscale times a level is at most 4,096, and a span of
+activations has a Euclidean length of at most 32,000, so the Cauchy-Schwarz inequality bounds it. Therefore a single token can read the
+packed codes directly, and several tokens a tile of unpacked ones, with the same bits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Final
+
+from dcnr.kernels.arithmetic import at_least, at_most, fma, fold, int16_scale, largest_magnitude, sqrt, square, to_int16
+from dcnr.kernels.binding import Kernel, blocks, kernel
+from dcnr.kernels.block_layout import CHUNK, PackedBlock
+from dcnr.kernels.dots import Prefetcher, RegisterSums, cases, dots, most_rows, row_word
+from dcnr.kernels.language import (
+    F32,
+    I16,
+    I32,
+    LANES,
+    Array,
+    Index,
+    Value,
+    Variable,
+    concatenate,
+    constant,
+    loop,
+    moved,
+    prefetch,
+    repeat,
+    scratch,
+    select,
+    target,
+    when,
+    zeros,
+)
+from dcnr.model.tensor_types import TensorType
+from dcnr.model.weight_formats import PANEL
+
+SPAN: Final = 256
+"""Number of inputs that are unpacked together: the largest block."""
+SUMS: Final = SPAN // 16 + SPAN // CHUNK
+"""Number of sums of a span's activations: one for every 16, and then one for every 32."""
+_ROWS: Final = 264
+"""Number of tokens that use a tile before it is made again. It does not influence the result."""
+_PREFETCH_BYTES: Final = 4096
+"""Distance at which the weights are prefetched."""
+assert CHUNK == LANES
+
+
+@kernel(
+    units="rows",
+    cost=lambda sizes: 40 * sizes["width"],
+    requires=lambda sizes: sizes["spans"] == blocks(sizes["width"], SPAN) and sizes["width"] % CHUNK == 0,
+    x="f32[rows, width]",
+    y=f"out i16[spans, rows, {SPAN}]",
+    sums=f"out f32[spans, rows, {SUMS}]",
+    scales="out f32[rows]",
+)
+def quantize(first: Value, end: Value, x: Array, y: Array, sums: Array, scales: Array) -> None:
+    """Rounds rows to int16, with the scale that gives the longest span of each a Euclidean length of 32,000. ``sums``: see :data:`SUMS`."""
+    for row in loop(first, end):
+        source = x[row]
+        unit = int16_scale(largest_magnitude(source, source.read))  # Squares of the unscaled row could overflow.
+        longest, factor = Variable(constant(0.0, F32)), 1.0 / unit
+        for span in loop(0, y.size(0)):
+            squares = Variable(zeros())
+            for at in loop(span * SPAN, at_most((span + 1) * SPAN, x.size(1)), CHUNK):
+                squares.add(square(source.load(at, CHUNK) * factor))
+            longest.set(at_least(fold(squares.get()), longest.get()))
+        scale = at_least(unit * int16_scale(sqrt(longest.get())), unit)
+        scales.store(row, scale)
+        factor = 1.0 / scale
+        for at in source.chunks():
+            span, chunk = at // SPAN, at % SPAN // CHUNK
+            rounded = to_int16(source.load(at, CHUNK) * factor)
+            y[span, row].store(chunk * CHUNK, rounded)
+            low, high = (fold(rounded.pick(range(half, half + 16)).cast("sext", I32)) for half in (0, 16))
+            for index, total in ((2 * chunk, low), (2 * chunk + 1, high), (SPAN // 16 + chunk, low + high)):
+                sums[span, row].store(index, total.cast("sitofp", F32))
+
+
+@cache
+def matmul(kind: TensorType) -> Kernel:
+    """Returns the kernel ``y = x @ weights.T + bias`` for a tensor type, and rows from :func:`quantize`. A unit is a panel of outputs."""
+
+    @kernel(
+        units="panels",
+        cost=lambda sizes: sizes["blocks"] * kind.block * sizes["outputs"],
+        requires=lambda sizes: (
+            (sizes["panels"], sizes["spans"])
+            == (blocks(sizes["outputs"], PANEL), blocks(sizes["blocks"] * kind.block, SPAN))
+        ),
+        x=f"i16[spans, rows, {SPAN}]",
+        sums=f"f32[spans, rows, {SUMS}]",
+        scales="f32[rows]",
+        weights=f"i8[panels, blocks, {PANEL * kind.packed_block_bytes}]",
+        bias=f"f32[panels, {PANEL}]",
+        y="out f32[rows, outputs]",
+    )
+    def block_matmul(
+        first: Value, end: Value, x: Array, sums: Array, scales: Array, weights: Array, bias: Array, y: Array
+    ) -> None:
+        totals = scratch(F32, _ROWS, PANEL)
+        for top in loop(0, y.size(0), _ROWS):
+            rows = at_most(y.size(0) - top, _ROWS)
+            for panel in loop(first, end):
+                for row in loop(0, rows):
+                    totals[row].store(0, zeros())
+                for span in loop(0, x.size(0)):
+                    per_span = SPAN // kind.block
+                    packed = weights[panel].rows(span * per_span, at_most((span + 1) * per_span, weights.size(1)))
+                    operands = packed, x[span].rows(top, top + rows), sums[span].rows(top, top + rows), totals
+                    with when(rows.equals(1)):
+                        _add_one_row(kind, *operands)
+                    with when(rows > 1):
+                        _add_rows(kind, *operands)
+                for row in loop(0, rows):
+                    result = totals[row].load(0, PANEL) * scales.load(top + row) + bias[panel].load(0, PANEL)
+                    y[top + row].write(panel * PANEL, result)
+
+    return block_matmul
+
+
+def _add_one_row(kind: TensorType, packed: Array, x: Array, sums: Array, totals: Array) -> None:
+    """Adds the products of one token with a span's ``packed`` blocks to ``totals``. The codes are unpacked in registers."""
+    chunks, block_bytes = kind.block // CHUNK, PANEL * kind.packed_block_bytes
+    for index in loop(0, packed.size(0)):
+        block, total = PackedBlock(kind, packed[index]), Variable(zeros(I32))
+        for chunk in loop(0, chunks):
+            ahead = moved(block.data.pointer, _PREFETCH_BYTES + chunk * (block_bytes // chunks))
+            for offset in range(0, block_bytes // chunks, 64):
+                prefetch(moved(ahead, offset))
+            start, registers = index * kind.block + chunk * CHUNK, RegisterSums.of_panel()
+            for step, levels in enumerate(block.levels(chunk, registers[0].columns)):
+                word = row_word(x[0], start // 2 + step)
+                for register, part in zip(registers, levels, strict=True):
+                    register.add(part, word)
+                if (2 * step + 2) % kind.group:
+                    continue
+                group = (chunk * CHUNK + 2 * step) // kind.group
+                products = concatenate([register.take() for register in registers])
+                if kind.zero_point:
+                    products -= _sum_of(kind, sums[0], index, group).cast("fptosi", I32) * kind.zero_point
+                total.add(products * block.subscales(group).cast("sext", I32) if kind.subscales else products)
+        _add_block(kind, totals[0], total.get().cast("sitofp", F32), _factors(block), sums[0], index)
+
+
+def _add_rows(kind: TensorType, packed: Array, x: Array, sums: Array, totals: Array) -> None:
+    """Adds the products of several tokens with a span's ``packed`` blocks to ``totals``, through a tile of int16 weights."""
+    rows, height, per_span = x.size(0), most_rows(), SPAN // kind.block
+    tile, products = scratch(I16, per_span, kind.block // 2, 2 * PANEL), scratch(F32, height, PANEL)
+    count = 1 + kind.has_offset * (1 + kind.subscales)
+    factors = scratch(F32, per_span, count, PANEL)
+    for index in loop(0, packed.size(0)):
+        block = PackedBlock(kind, packed[index])
+        _unpack(block, tile[index])
+        for at, factor in enumerate(_factors(block)):
+            factors[index, at].store(0, factor)
+    # The next span is prefetched evenly while this one is multiplied.
+    steps = (rows + (height - 1)) // height * (kind.block // 2)
+    prefetcher = Prefetcher(Variable(packed[packed.size(0)].pointer), (steps + (packed.step - 1)) // steps, lines=1)
+    done = Variable(constant(0))
+    with repeat(lambda: done.get() < rows):
+        row = done.get()
+        taken = select(rows - row < height, at_most(rows - row, 4), height)
+        for index in loop(0, packed.size(0)):
+            for lines in cases(taken, sorted({1, 2, 3, 4, height})):
+                starts = [Array(x[row + line].address(index * kind.block), I16, ()) for line in range(lines)]
+                for line, product in enumerate(
+                    dots(Array(tile[index].pointer, I16, (1,)), starts, kind.block, prefetcher)
+                ):
+                    products[line].store(0, product)
+            for at in loop(0, taken):
+                stored = [factors[index, number].load(0, PANEL) for number in range(count)]
+                _add_block(kind, totals[row + at], products[at].load(0, PANEL), stored, sums[row + at], index)
+        done.add(taken)
+
+
+def _unpack(block: PackedBlock, tile: Array) -> None:
+    """Writes a block's levels, without their zero point and times their subscales, to ``tile`` [pairs of inputs, PANEL * 2]."""
+    kind = block.kind
+    for chunk in loop(0, kind.block // CHUNK):
+        for step, pairs in enumerate(block.pairs(chunk, target().vector_bytes // 4)):
+            if kind.subscales and 2 * step % kind.group == 0:
+                subscales = block.subscales((chunk * CHUNK + 2 * step) // kind.group)
+                subscales = subscales.pick(lane // 2 for lane in range(2 * PANEL)).cast("sext", I16)
+            tile[chunk * (CHUNK // 2) + step].store(0, pairs * subscales if kind.subscales else pairs)
+
+
+def _factors(block: PackedBlock) -> list[Value]:
+    """Returns a block's scales, and if it has them, its offsets and the suboffsets of each group, all as float32 [PANEL]."""
+    if not block.kind.has_offset:
+        return [block.scales()]
+    return [block.scales(), block.offsets(), *map(block.suboffsets, range(block.kind.subscales))]
+
+
+def _sum_of(kind: TensorType, sums: Array, index: Value, group: Index) -> Value:
+    """Returns the sum of the activations that meet a group of block number ``index`` of a span."""
+    return sums.load((0 if kind.group == 16 else SPAN // 16) + index * (kind.block // kind.group) + group)
+
+
+def _add_block(
+    kind: TensorType, total: Array, products: Value, factors: Sequence[Value], sums: Array, index: Value
+) -> None:
+    """Adds one token's integer ``products`` with a block, times the scales, and the offsets' share, to ``total``."""
+    result = products * factors[0]
+    if kind.has_offset:
+        weighted = zeros() if kind.subscales else _sum_of(kind, sums, index, 0)
+        for group, suboffsets in enumerate(factors[2:]):
+            # The product is exact in float32, so FMA gives the same bits as the two operations.
+            own = _sum_of(kind, sums, index, group).splat(PANEL)
+            weighted = fma(suboffsets, own, weighted) if target().fma else suboffsets * own + weighted
+        result += weighted * factors[1]
+    total.store(0, total.load(0, PANEL) + result)

@@ -1,0 +1,101 @@
+"""The packings of matrices that keep their GGUF tensor type. They rearrange the stored numbers, and round none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from dcnr.kernels import block_linear, gguf_backward
+from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.block_layout import pack_blocks, unpack_rows
+from dcnr.kernels.block_linear import SPAN, SUMS
+from dcnr.kernels.formats.grouped import GroupedMatrix
+from dcnr.kernels.matrix import (
+    Allocate,
+    Calls,
+    Matrix,
+    Parameter,
+    Typed,
+    check_finite,
+    quantized_gradient,
+    stored_rows,
+    tensor_type,
+)
+from dcnr.model.tensor_types import TENSOR_TYPES
+from dcnr.model.weight_formats import GROUP, PANEL, WeightFormat
+from dcnr.runtime.gguf_blocks import decode, weights_of
+from dcnr.runtime.tensors import widened
+
+_PACKED_WEIGHTS: Final = 1 << 18
+"""Number of weights that are packed at a time, so that they stay in the CPU's cache."""
+
+
+class BlockMatrix(Matrix):
+    """A matrix of a quantized type, in the layout of :mod:`dcnr.kernels.block_layout`."""
+
+    LAYOUT = (1, *GroupedMatrix.LAYOUT)
+
+    def __init__(self, format: WeightFormat, parts: Sequence[Parameter], allocate: Allocate) -> None:
+        self._kind = TENSOR_TYPES[tensor_type(parts)]
+        super().__init__(format, parts, allocate)
+
+    @classmethod
+    def for_parts(cls, format: WeightFormat, parts: Sequence[Parameter], allocate: Allocate) -> Matrix:
+        if not (kind := TENSOR_TYPES[tensor_type(parts) or "F32"]).quantized:
+            return FloatMatrix(replace(format, weight_dtype=kind.dtype, activation_dtype="float32"), parts, allocate)
+        return cls(format, parts, allocate)
+
+    def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:
+        shape = self.panels, self.width // self._kind.block, PANEL * self._kind.packed_block_bytes
+        return {"weights": allocate(shape, np.int8)}
+
+    def fill(self, parts: Sequence[Parameter], name: str) -> None:
+        self.columns[:] = [[1.0], [0.0]]
+        for panels, rows in _whole_panels(self, parts):
+            fields = decode(rows, self._kind)
+            check_finite(fields.scales, name)
+            pack_blocks(fields, self._kind, self.arrays["weights"][panels])
+
+    def dequantize(self, indexes: NDArray) -> NDArray:
+        rows = np.zeros((len(indexes), self.groups * GROUP), np.float32)
+        fields = unpack_rows(self.arrays["weights"], self._kind, indexes)
+        rows[:, : self.width] = weights_of(fields, self._kind).reshape(len(indexes), -1)
+        return rows
+
+    def multiply(self, calls: Calls, x: NDArray, bias: NDArray, y: NDArray) -> None:
+        shape = blocks(self.width, SPAN), len(x)
+        rounded = calls.temporary("spans", *shape, SPAN, dtype=np.int16)
+        prepared = {"sums": calls.temporary("span sums", *shape, SUMS), "scales": calls.temporary("row scales", len(x))}
+        calls.call(block_linear.quantize, x=x, y=rounded, **prepared)
+        calls.call(block_linear.matmul(self._kind), x=rounded, **prepared, **self.arrays, bias=bias, y=y)
+
+    def multiply_backward(self, calls: Calls, dy: NDArray, dx: NDArray) -> None:
+        kernel, gradient = gguf_backward.block_matmul(self._kind), quantized_gradient(calls, dy)
+        calls.call(kernel, **gradient, **self.arrays, groups=self.groups, columns=self.columns, dx=dx)
+
+
+class FloatMatrix(GroupedMatrix):
+    """A matrix in F16, BF16 or F32, in the grouped layout with scales of 1."""
+
+    MATMUL_BACKWARD = gguf_backward.float_matmul
+
+    def fill(self, parts: Sequence[Parameter], name: str) -> None:
+        self.columns[:], self.arrays["scales"][:] = [[1.0], [0.0]], 1.0
+        for panels, rows in _whole_panels(self, parts):
+            check_finite(widened(rows), name)
+            self.store(panels.start, np.pad(rows, ((0, 0), (0, -self.width % GROUP))))
+
+
+MATRIX: Final = BlockMatrix
+
+
+def _whole_panels(matrix: Matrix, parts: Sequence[Parameter]) -> Iterator[tuple[slice, NDArray]]:
+    """Yields ranges of a matrix's panels with their stored rows, padded with zeros."""
+    stored = [part.stored if isinstance(part, Typed) else part for part in parts]
+    step = max(1, _PACKED_WEIGHTS // (PANEL * matrix.width))
+    for first in range(0, matrix.panels, step):
+        rows = stored_rows(stored, first * PANEL, (first + step) * PANEL)
+        yield slice(first, first + step), np.pad(rows, ((0, -len(rows) % PANEL), (0, 0)))
