@@ -151,7 +151,7 @@ def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypa
         monkeypatch.setitem(CATALOGUE, name, replace(CATALOGUE[name], kernel_families=lambda *_: ()))
     network, weights, text, expected = _model("llama with a tied head")
     mixed = Decoder(network, weights, precision="float32")
-    assert {isinstance(program, Program) for program in mixed._whole[1:]} == {True, False}
+    assert {isinstance(program, Program) for program in mixed._programs_with(()).whole[1:]} == {True, False}
     (whole,) = mixed.step(_rows(text, 0, CONTEXT))
     np.testing.assert_allclose(whole, expected, rtol=2e-4, atol=2e-4)
     assert np.array_equal(_in_busy_batches(mixed, text), whole)
