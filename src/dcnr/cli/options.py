@@ -26,6 +26,15 @@ NetworkOption = Annotated[
 SessionArgument = Annotated[
     str, typer.Argument(metavar="ID", help="A session's id, its first characters (at least 4), or its name.")
 ]
+PnodesOption = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="Plan for the PNodes in a YAML or JSON file: `- {name: laptop, memory: 4GiB, gflops: 50, threads: 4, link: "
+        "100M}`, one per line. link is in bytes per second; numeric_class can replace threads; gpu_gflops and gpu_memory "
+        "describe a GPU. Default: the PNodes of the running network.",
+    ),
+]
 YesOption = Annotated[bool, typer.Option("--yes", help="Download a model without asking.")]
 
 # --- of a recipe ---------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from dcnr.cli.options import (
     MomentumOption,
     NetworkOption,
     OptimizerOption,
+    PnodesOption,
 )
 from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns
 from dcnr.cli.show.output import Verbose, print_json
@@ -81,15 +82,7 @@ def plan(
     lora_alpha: LoraAlphaOption = None,
     lora_targets: LoraTargetsOption = "",
     base_precision: BasePrecisionOption = None,
-    pnodes: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FILE",
-            help="Plan for the PNodes in a YAML or JSON file: `- {name: laptop, memory: 4GiB, gflops: 50, threads: 4, link: "
-            "100M}`, one per line. link is in bytes per second; numeric_class can replace threads; gpu_gflops and gpu_memory "
-            "describe a GPU. Default: the PNodes of the running network.",
-        ),
-    ] = None,
+    pnodes: PnodesOption = None,
     optimizer: OptimizerOption = "adamw",
     momentum: MomentumOption = None,
     network: NetworkOption = None,
@@ -154,7 +147,8 @@ def plan(
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
     more = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
-    remarks = {"inference": f"with int8 weights {inference_fit(serving, candidates, '')}"} if serving else {}
+    weights = "its GGUF weights" if run.gguf else "int8 weights"
+    remarks = {"inference": f"with {weights} {inference_fit(serving, candidates, '')}"} if serving else {}
     if recipe.lora is not None:
         remarks = {"base precision": why or recipe.base_precision} | remarks
     if mixed := NOT_REPEATABLE if recipe.mixed else mixed_advice(planned.mixed_speedup):

@@ -10,12 +10,11 @@ from dcnr.config import LIMITS
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.inference_memory import memory
-from dcnr.model.kv_cache_support import why_no_kv_cache
+from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
-from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.refusals import memory_saving_hint
@@ -29,11 +28,11 @@ from dcnr.system.sizes import size
 
 
 def inference_bytes(written: Network) -> int | None:
-    """The least memory of a replica of the model with int8 weights; ``None`` = it has no replicas, because it cannot use a KV cache."""
+    """The least memory of a replica of the model in its default precision; ``None`` = it has no replicas, because it cannot use a KV cache."""
     network = rewritten(written, SERVING)
     if why_no_kv_cache(network):
         return None
-    need = memory(network, DEFAULT_FORMAT.name, LIMITS)
+    need = memory(network, precision_for(network), LIMITS)
     return need.fixed + need.least
 
 
@@ -74,5 +73,7 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
     return {
         **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
         "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
-        "to train all weights": training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
+        "to train all weights": "not possible with GGUF weights"
+        if written.gguf
+        else training(Recipe(steps=1, batch_size=8, microbatches=4), "with AdamW"),
     }

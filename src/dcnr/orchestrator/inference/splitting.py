@@ -135,9 +135,7 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
         cached = layout.cached(count, limits)
         options = []
         for hosts in dict.fromkeys((tuple(largest[:count]), *(near(first, count) for first in largest[:_TRIED]))):
-            rooms = [free[peer] for peer in hosts]
-            ends = _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
-            if ends:
+            if ends := stage_ends(layout, [free[peer] for peer in hosts], cached):
                 options.append((token_s(hosts, ends), hosts, ends))
         if options:
             _, hosts, ends = min(options)
@@ -150,6 +148,11 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
                 context = min(context, layout.context(count, cached + more))
             return Split(parts=tuple(parts), context=context)
     return None
+
+
+def stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int) -> list[int]:
+    """The end index of each stage on PNodes with ``rooms`` bytes, each with a KV cache of ``cached`` tokens; [] = no fit."""
+    return _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
 
 
 def _stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:

@@ -1,0 +1,62 @@
+"""``dcnr model suggest``: which of the recommended models the PNodes can serve and fine-tune."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.options import JsonOption, NetworkOption, PnodesOption
+from dcnr.cli.show.output import print_json, print_table, say, size
+
+_PLACEMENTS = {"whole": "on {} PNode{}", "split": "only split, over {} PNode{}", "group": "only in a group"}
+
+
+def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: JsonOption = False) -> None:
+    """Predict which recommended models the PNodes can serve and fine-tune, and how fast. Downloads nothing."""
+    from dcnr.planning.candidates import read_pnodes, usable
+    from dcnr.planning.recommended import RECOMMENDED, VARIANT, in_q4_k_m
+    from dcnr.planning.suggestions import DATA, fine_tuning_forecast, serving_forecast, stored_bytes
+
+    if pnodes is None:
+        with open_client(network) as net:
+            candidates = tuple(usable(net.nodes()))
+    else:
+        candidates = read_pnodes(pnodes)
+    models = {name: in_q4_k_m(config) for name, config in RECOMMENDED.items()}
+    found: list[dict[str, Any]] = [
+        {
+            "model": name,
+            "precision": VARIANT,
+            "parameters": model.parameter_count,
+            "size_bytes": stored_bytes(model),
+            "serving": serving_forecast(model, candidates),
+            "fine_tuning": fine_tuning_forecast(model, candidates),
+        }
+        for name, model in models.items()
+    ]
+    if json:
+        print_json({"examples": DATA.train, "tokens": DATA.mean_tokens, "models": found})
+        return
+    free = size(sum(one.group_bytes for one in candidates))
+    say(f"All figures are predictions, for {len(candidates)} PNode{'s' * (len(candidates) != 1)} with {free} free.")
+    if not candidates:
+        say("Start one with `dcnr pnode` or `dcnr join`, or describe machines with --pnodes FILE.")
+    say(f"\nServing in the precision {VARIANT}: one sequence of {DATA.mean_tokens} tokens")
+    print_table(
+        ("model", "download", "memory", "tokens/s", "fits"),
+        ((one["model"], size(one["size_bytes"]), *_cells(one["serving"], "tokens_per_s")) for one in found),
+    )
+    epochs = found[0]["fine_tuning"]["epochs"]
+    say(f"\nFine-tuning with --lora: {epochs} epochs over {DATA.train} examples of {DATA.mean_tokens} tokens")
+    print_table(
+        ("model", "memory", "hours", "fits"), ((one["model"], *_cells(one["fine_tuning"], "hours")) for one in found)
+    )
+
+
+def _cells(forecast: Mapping[str, Any], figure: str) -> tuple[str, str, str]:
+    """Formats the memory of a forecast, its ``figure``, and its placement."""
+    memory, count = size(forecast["memory_bytes"]), len(forecast["pnodes"])
+    if forecast["placement"] is None:
+        return memory, "-", "no"
+    return memory, f"{forecast[figure]:.1f}", _PLACEMENTS[forecast["placement"]].format(count, "s" * (count > 1))

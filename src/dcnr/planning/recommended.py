@@ -1,0 +1,63 @@
+"""The models that ``dcnr model suggest`` recommends, with the shapes and tensor types of their GGUF files, so that it downloads nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from dcnr.huggingface.decoder import build
+from dcnr.huggingface.families import family_of
+from dcnr.huggingface.importing import CONTEXT
+from dcnr.ids import VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.kv_cache_support import matrices_of
+from dcnr.model.network import Network
+from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
+
+VARIANT: Final = "Q4_K_M"
+_FIELDS: Final = (
+    "model_type",
+    "num_hidden_layers",
+    "hidden_size",
+    "intermediate_size",
+    "num_attention_heads",
+    "num_key_value_heads",
+    "head_dim",
+    "vocab_size",
+    "max_position_embeddings",
+    "tie_word_embeddings",
+)
+_ROWS: Final = {
+    "bartowski/SmolLM2-360M-Instruct-GGUF": ("llama", 32, 960, 2560, 15, 5, 64, 49_152, 8192, True),
+    "bartowski/SmolLM2-1.7B-Instruct-GGUF": ("llama", 24, 2048, 8192, 32, 32, 64, 49_152, 8192, True),
+    "bartowski/Llama-3.2-3B-Instruct-GGUF": ("llama", 28, 3072, 8192, 24, 8, 128, 128_256, 131_072, True),
+    "unsloth/Qwen3-4B-Instruct-2507-GGUF": ("qwen3", 36, 2560, 9728, 32, 8, 128, 151_936, 262_144, True),
+    "bartowski/Meta-Llama-3.1-8B-Instruct-GGUF": ("llama", 32, 4096, 14_336, 32, 8, 128, 128_256, 131_072, False),
+    "Qwen/Qwen3-14B-GGUF": ("qwen3", 40, 5120, 17_408, 40, 8, 128, 151_936, 40_960, False),
+}
+RECOMMENDED: Final[Mapping[str, Mapping[str, Any]]] = {
+    f"{repository}:{VARIANT}": dict(zip(_FIELDS, row, strict=True)) for repository, row in _ROWS.items()
+}
+"""Each model's name on the Hub, and the fields of its ``config.json`` that decide its memory and speed."""
+_FALLBACKS: Final = {"Q4_K": "Q5_0", "Q6_K": "Q8_0"}
+"""The types that replace K-quants in a matrix whose rows are not whole blocks."""
+
+
+def in_q4_k_m(config: Mapping[str, Any]) -> Network:
+    """Returns the model of a ``config.json`` with the tensor types that ``llama-quantize`` gives it for Q4_K_M."""
+    family = family_of(config)
+    spec = family.read(family.fields(config))
+    plain = analyse(build(spec, family.model_type, min(spec.positions, CONTEXT)).definition())
+    count, wider = len(spec.layers), {("embedder" if spec.tied else "head", "weight")}
+    for number in range(count):
+        # Besides the output layer, these have six bits: in the first and last eighth of the blocks, and in every third one between.
+        if not count // 8 <= number < 7 * count // 8 or (number - count // 8) % 3 == 2:
+            wider |= {(f"block_{number}_attention", "v.weight"), (f"block_{number}_down", "weight")}
+    types: dict[VNodeId, dict[str, str]] = {}
+    for vnode, info in plain.vnodes.items():
+        for parameter in info.parameters:
+            if any(parameter.name in names for names in matrices_of(info)):
+                kind = "Q6_K" if (vnode, parameter.name) in wider else "Q4_K"
+                whole_blocks = parameter.shape[1] % TENSOR_TYPES[kind].block == 0
+                types.setdefault(vnode, {})[parameter.name] = kind if whole_blocks else _FALLBACKS[kind]
+    return analyse(with_tensor_types(plain.definition, types))

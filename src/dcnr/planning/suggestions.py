@@ -1,0 +1,99 @@
+"""Predicts where and how fast PNodes would serve and fine-tune a model. The results have the keys of ``dcnr model suggest --json``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from dcnr.client.defaults import DataSize
+from dcnr.client.train_options import TrainOptions
+from dcnr.config import LIMITS
+from dcnr.errors import NoCapacity
+from dcnr.model.inference_memory import memory
+from dcnr.model.kv_cache_support import precision_for, serving_bytes
+from dcnr.model.lora import INT8, LoRA
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.tensor_types import TENSOR_TYPES
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of, stage_ends
+from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.orchestrator.placement.search import updating_bytes
+from dcnr.planning.forecast import placement_problem
+from dcnr.planning.inputs import ASSUMED_TOKENS, PlannedData, PlannedModel, planned_recipe
+from dcnr.planning.session import session_forecast
+from dcnr.planning.training import plan_training
+
+DATA: Final = DataSize(train=300, validation=0, mean_tokens=ASSUMED_TOKENS, chat=False)
+_THREAD_BYTES_PER_S: Final = 13e9
+"""Memory bandwidth of one decoding thread (measured: SmolLM2-135M in int8 decodes 181 tokens/s with two). PNodes announce none."""
+_MACHINE_BYTES_PER_S: Final = 40e9
+"""Memory bandwidth assumed for a whole machine: four fifths of the peak of two channels of DDR4-3200."""
+_BYTES_PER_FLOP: Final = 0.1
+"""Bytes of weights that a PNode decodes with for each FLOP that it announces, which limits slow cores."""
+
+
+def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[str, Any]:
+    """Predicts the least memory of a replica, its PNodes, and the decode speed of one sequence that is as long as an example."""
+    network, precision = rewritten(written, SERVING), precision_for(written)
+    need, layout = memory(network, precision, LIMITS), layout_of(network, precision)
+    able = [one for one in candidates if one.features is None or WEIGHT_FORMATS[precision].feature in one.features]
+    hosts, ends = _replica(layout, need.fixed + need.least, able)
+    token_s = 0.0
+    for host, first, end in zip(hosts, (0, *ends), ends, strict=False):
+        # A token reads all weights but the embedding, and its sequence's KV cache.
+        read = [vnode for vnode in layout.vnodes[first:end] if network.vnodes[vnode].node.type != "embedder"]
+        weights, position = serving_bytes(network, precision, read)
+        token_s += (weights + ASSUMED_TOKENS * position) / _decoded_bytes_per_s(host)
+    return {
+        "memory_bytes": need.fixed + need.least,
+        "placement": None if not hosts else "whole" if len(hosts) == 1 else "split",
+        "pnodes": [host.peer for host in hosts],
+        "tokens_per_s": 1 / token_s if hosts else None,
+    }
+
+
+def _decoded_bytes_per_s(pnode: Candidate) -> float:
+    return min(pnode.threads * _THREAD_BYTES_PER_S, _MACHINE_BYTES_PER_S, 1e9 * pnode.gflops * _BYTES_PER_FLOP)
+
+
+def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) -> tuple[list[Candidate], list[int]]:
+    """Returns the hosts of a replica and the ends of their stages. Like an orchestrator, it prefers one trusted PNode to several, and
+    those to an untrusted one."""
+    whole = [one for one in pnodes if one.memory_bytes >= need_bytes]
+    if not any(one.trusted for one in whole):
+        largest = sorted((one for one in pnodes if one.trusted), key=lambda one: -one.memory_bytes)[: LIMITS.parts_most]
+        rooms = [room for one in largest if (room := one.memory_bytes - LIMITS.serving_overhead_bytes) > 0]
+        for count in range(2, len(rooms) + 1):
+            if ends := stage_ends(layout, rooms[:count], layout.cached(count, LIMITS)):
+                return largest[:count], ends
+    if not whole:
+        return [], []
+    return [max(whole, key=lambda one: (one.trusted, _decoded_bytes_per_s(one)))], [len(layout.vnodes)]
+
+
+def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[str, Any]:
+    """Predicts the session of ``dcnr train --lora`` on :data:`DATA`: the memory of one PNode that does it all, its PNodes, and its time."""
+    model = PlannedModel(written=written, weights_bytes=stored_bytes(written))
+    data, options = PlannedData(size=DATA), TrainOptions("", "", lora=LoRA(base_precision=INT8))
+    recipe = planned_recipe(options, data)
+    run = rewritten(written, (*TRAINING, *recipe.rewrites))
+    need = updating_bytes(placement_problem(written, run, recipe, ()), tuple(run.vnodes))
+    forecast = {"memory_bytes": need, "epochs": recipe.steps * recipe.batch_size // DATA.train}
+    try:
+        session = session_forecast(plan_training(model, data, options, candidates))
+    except NoCapacity:
+        return forecast | {"placement": None, "pnodes": [], "hours": None}
+    working = [one for one in session["pnodes"] if one["microbatches"]]
+    alone = any(one["free_bytes"] >= need and one["trusted"] for one in session["pnodes"])
+    return forecast | {
+        "placement": "split" if not session["data_parallel"] else "whole" if alone else "group",
+        "pnodes": [one["pnode"] for one in working],
+        "hours": session["total_s"] / 3600,
+    }
+
+
+def stored_bytes(written: Network) -> int:
+    """Returns the size of a GGUF model's weights in its file, and in the store."""
+    specs = (spec for info in written.vnodes.values() for spec in info.parameters)
+    return sum(TENSOR_TYPES[spec.tensor_type or "F32"].row_bytes(spec.elements) for spec in specs)
