@@ -35,7 +35,7 @@ CONFIGS = {
     "starcoder2": SIZES | {"hidden_act": "gelu"},
 }
 TEMPLATES = ("gpt", "llama", "published")
-KNOWN_ANSWERS = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "4eab95d3a70f"}
+KNOWN_ANSWERS = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "4eab95d3a70f", "gguf": "120057b2d13c"}
 """The released serving classes. They are in fingerprints and stored evidence, and must never change."""
 DIGESTS = {
     "gpt2": "7659513ca4dd",
