@@ -7,13 +7,14 @@ packed codes directly, and several tokens a tile of unpacked ones, with the same
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import cache
 from typing import Final
 
 from dcnr.kernels.arithmetic import at_least, at_most, fma, fold, int16_scale, largest_magnitude, sqrt, square, to_int16
 from dcnr.kernels.binding import Kernel, blocks, kernel
-from dcnr.kernels.block_layout import CHUNK, PackedBlock
+from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock
 from dcnr.kernels.dots import Prefetcher, RegisterSums, cases, dots, most_rows, row_word
 from dcnr.kernels.language import (
     F32,
@@ -27,8 +28,6 @@ from dcnr.kernels.language import (
     concatenate,
     constant,
     loop,
-    moved,
-    prefetch,
     repeat,
     scratch,
     select,
@@ -36,6 +35,7 @@ from dcnr.kernels.language import (
     when,
     zeros,
 )
+from dcnr.kernels.linear import PLANES
 from dcnr.model.tensor_types import TensorType
 from dcnr.model.weight_formats import PANEL
 
@@ -43,10 +43,10 @@ SPAN: Final = 256
 """Number of inputs that are unpacked together: the largest block."""
 SUMS: Final = SPAN // 16 + SPAN // CHUNK
 """Number of sums of a span's activations: one for every 16, and then one for every 32."""
-_ROWS: Final = 264
+_TOKENS: Final = 264
 """Number of tokens that use a tile before it is made again. It does not influence the result."""
-_PREFETCH_BYTES: Final = 4096
-"""Distance at which the weights are prefetched."""
+_PREFETCH_BYTES: Final = 1536
+"""Distance at which each plane is prefetched."""
 assert CHUNK == LANES
 
 
@@ -96,27 +96,27 @@ def matmul(kind: TensorType) -> Kernel:
         x=f"i16[spans, rows, {SPAN}]",
         sums=f"f32[spans, rows, {SUMS}]",
         scales="f32[rows]",
-        weights=f"i8[panels, blocks, {PANEL * kind.packed_block_bytes}]",
+        weights=f"i8[{PLANES}, panels, blocks, {ROWS * kind.packed_block_bytes}]",
         bias=f"f32[panels, {PANEL}]",
         y="out f32[rows, outputs]",
     )
     def block_matmul(
         first: Value, end: Value, x: Array, sums: Array, scales: Array, weights: Array, bias: Array, y: Array
     ) -> None:
-        totals = scratch(F32, _ROWS, PANEL)
-        for top in loop(0, y.size(0), _ROWS):
-            rows = at_most(y.size(0) - top, _ROWS)
+        totals = scratch(F32, _TOKENS, PANEL)
+        for top in loop(0, y.size(0), _TOKENS):
+            rows = at_most(y.size(0) - top, _TOKENS)
             for panel in loop(first, end):
                 for row in loop(0, rows):
                     totals[row].store(0, zeros())
                 for span in loop(0, x.size(0)):
-                    per_span = SPAN // kind.block
-                    packed = weights[panel].rows(span * per_span, at_most((span + 1) * per_span, weights.size(1)))
-                    operands = packed, x[span].rows(top, top + rows), sums[span].rows(top, top + rows), totals
+                    start = PackedBlock(kind, weights, panel, span * (SPAN // kind.block))
+                    count = at_most(weights.size(2) - start.index, SPAN // kind.block)
+                    operands = start, count, x[span].rows(top, top + rows), sums[span].rows(top, top + rows), totals
                     with when(rows.equals(1)):
-                        _add_one_row(kind, *operands)
+                        _add_one_row(*operands)
                     with when(rows > 1):
-                        _add_rows(kind, *operands)
+                        _add_rows(*operands)
                 for row in loop(0, rows):
                     result = totals[row].load(0, PANEL) * scales.load(top + row) + bias[panel].load(0, PANEL)
                     y[top + row].write(panel * PANEL, result)
@@ -124,70 +124,93 @@ def matmul(kind: TensorType) -> Kernel:
     return block_matmul
 
 
-def _add_one_row(kind: TensorType, packed: Array, x: Array, sums: Array, totals: Array) -> None:
-    """Adds the products of one token with a span's ``packed`` blocks to ``totals``. The codes are unpacked in registers."""
-    chunks, block_bytes = kind.block // CHUNK, PANEL * kind.packed_block_bytes
-    for index in loop(0, packed.size(0)):
-        block, total = PackedBlock(kind, packed[index]), Variable(zeros(I32))
+def _add_one_row(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
+    """Adds the products of one token with the ``count`` blocks of a span to ``totals``. The codes are unpacked in registers."""
+    kind, chunks = first.kind, first.kind.block // CHUNK
+    chunk_bytes = ROWS * kind.packed_block_bytes // chunks
+    for index in loop(0, count):
+        block, total = replace(first, index=first.index + index), Variable(zeros(I32))
         for chunk in loop(0, chunks):
-            ahead = moved(block.data.pointer, _PREFETCH_BYTES + chunk * (block_bytes // chunks))
-            for offset in range(0, block_bytes // chunks, 64):
-                prefetch(moved(ahead, offset))
-            start, registers = index * kind.block + chunk * CHUNK, RegisterSums.of_panel()
-            for step, levels in enumerate(block.levels(chunk, registers[0].columns)):
-                word = row_word(x[0], start // 2 + step)
-                for register, part in zip(registers, levels, strict=True):
-                    register.add(part, word)
-                if (2 * step + 2) % kind.group:
-                    continue
-                group = (chunk * CHUNK + 2 * step) // kind.group
-                products = concatenate([register.take() for register in registers])
+            block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
+            inputs = Array(x[0].address(index * kind.block + chunk * CHUNK), I16, ())
+            multiply = _nibble_products if kind.bits == 4 and not kind.codebook else _level_products
+            for number, products in enumerate(multiply(block, chunk, inputs)):
+                group = chunk * (CHUNK // kind.group) + number
                 if kind.zero_point:
                     products -= _sum_of(kind, sums[0], index, group).cast("fptosi", I32) * kind.zero_point
-                total.add(products * block.subscales(group).cast("sext", I32) if kind.subscales else products)
+                total.add(products * block.subscales(group) if kind.subscales else products)
         _add_block(kind, totals[0], total.get().cast("sitofp", F32), _factors(block), sums[0], index)
 
 
-def _add_rows(kind: TensorType, packed: Array, x: Array, sums: Array, totals: Array) -> None:
-    """Adds the products of several tokens with a span's ``packed`` blocks to ``totals``, through a tile of int16 weights."""
-    rows, height, per_span = x.size(0), most_rows(), SPAN // kind.block
-    tile, products = scratch(I16, per_span, kind.block // 2, 2 * PANEL), scratch(F32, height, PANEL)
-    count = 1 + kind.has_offset * (1 + kind.subscales)
-    factors = scratch(F32, per_span, count, PANEL)
-    for index in loop(0, packed.size(0)):
-        block = PackedBlock(kind, packed[index])
+def _level_products(block: PackedBlock, chunk: Value, x: Array) -> Iterator[Value]:
+    """Yields the dot products of a token's chunk ``x`` with the levels of each group of that chunk, as int32 [PANEL]."""
+    registers = RegisterSums.of_panel()
+    for step, levels in enumerate(block.levels(chunk, registers[0].columns)):
+        word = row_word(x, step)
+        for register, part in zip(registers, levels, strict=True):
+            register.add(part, word)
+        if (2 * step + 2) % block.kind.group == 0:
+            yield concatenate([register.take() for register in registers])
+
+
+def _nibble_products(block: PackedBlock, chunk: Value, x: Array) -> Iterator[Value]:
+    """Like :func:`_level_products` for plain 4-bit codes, with one instruction per code instead of two: a word's inner nibbles are only
+    masked, and their sums are shifted afterwards, as in Horner's method."""
+    registers = RegisterSums.of_panel()
+    for nibble in (2, 1, 0, 3):
+        for number in range(4):
+            word = row_word(x, 4 * number + nibble)
+            for at, register in enumerate(registers):
+                codes = block.word(chunk, number, at * register.columns, register.columns)
+                register.add(codes.shifted_down(12) if nibble == 3 else codes & (15 << 4 * nibble), word)
+        for register in registers if nibble in (1, 2) else ():
+            register.shift_down(4)
+    yield concatenate([register.take() for register in registers])
+
+
+def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
+    """Adds the products of several tokens with the ``count`` blocks of a span to ``totals``, through a tile of int16 weights."""
+    kind, rows, height = first.kind, x.size(0), most_rows()
+    per_span, rounds, fields = (
+        SPAN // kind.block,
+        kind.block // (2 * PLANES),
+        1 + kind.has_offset * (1 + kind.subscales),
+    )
+    tile, factors = scratch(I16, per_span, PLANES, rounds, 2 * PANEL), scratch(F32, per_span, fields, PANEL)
+    for index in loop(0, count):
+        block = replace(first, index=first.index + index)
         _unpack(block, tile[index])
-        for at, factor in enumerate(_factors(block)):
-            factors[index, at].store(0, factor)
+        for field, factor in enumerate(_factors(block)):
+            factors[index, field].store(0, factor)
     # The next span is prefetched evenly while this one is multiplied.
-    steps = (rows + (height - 1)) // height * (kind.block // 2)
-    prefetcher = Prefetcher(Variable(packed[packed.size(0)].pointer), (steps + (packed.step - 1)) // steps, lines=1)
-    done = Variable(constant(0))
+    all_rounds, following = (rows + (height - 1)) // height * rounds, first.weights[0, first.panel, first.index + count]
+    pace = (all_rounds + (ROWS * kind.packed_block_bytes - 1)) // all_rounds
+    prefetcher = Prefetcher(Variable(following.pointer), pace, first.weights.step)
+    products, done = scratch(F32, height, PANEL), Variable(constant(0))
     with repeat(lambda: done.get() < rows):
         row = done.get()
         taken = select(rows - row < height, at_most(rows - row, 4), height)
-        for index in loop(0, packed.size(0)):
+        for index in loop(0, count):
             for lines in cases(taken, sorted({1, 2, 3, 4, height})):
                 starts = [Array(x[row + line].address(index * kind.block), I16, ()) for line in range(lines)]
-                for line, product in enumerate(
-                    dots(Array(tile[index].pointer, I16, (1,)), starts, kind.block, prefetcher)
-                ):
+                for line, product in enumerate(dots(tile[index], starts, kind.block, prefetcher)):
                     products[line].store(0, product)
             for at in loop(0, taken):
-                stored = [factors[index, number].load(0, PANEL) for number in range(count)]
+                stored = [factors[index, field].load(0, PANEL) for field in range(fields)]
                 _add_block(kind, totals[row + at], products[at].load(0, PANEL), stored, sums[row + at], index)
         done.add(taken)
 
 
 def _unpack(block: PackedBlock, tile: Array) -> None:
-    """Writes a block's levels, without their zero point and times their subscales, to ``tile`` [pairs of inputs, PANEL * 2]."""
+    """Writes a block's levels, without their zero point and times their subscales, to ``tile``, as the planes of a panel of int16."""
     kind = block.kind
     for chunk in loop(0, kind.block // CHUNK):
-        for step, pairs in enumerate(block.pairs(chunk, target().vector_bytes // 4)):
+        for step, pairs in enumerate(block.pairs(chunk)):
             if kind.subscales and 2 * step % kind.group == 0:
-                subscales = block.subscales((chunk * CHUNK + 2 * step) // kind.group)
-                subscales = subscales.pick(lane // 2 for lane in range(2 * PANEL)).cast("sext", I16)
-            tile[chunk * (CHUNK // 2) + step].store(0, pairs * subscales if kind.subscales else pairs)
+                subscales = block.subscales((chunk * CHUNK + 2 * step) // kind.group, I16)
+                subscales = subscales.pick(lane // 2 for lane in range(2 * PANEL))
+            place = tile[step % PLANES, chunk * (CHUNK // (2 * PLANES)) + step // PLANES]
+            place.store(0, pairs * subscales if kind.subscales else pairs)
 
 
 def _factors(block: PackedBlock) -> list[Value]:

@@ -49,8 +49,8 @@ class Prefetcher:
 
     pointer: Variable
     pace_bytes: Index
-    lines: int = 0
-    """Cache lines that each step prefetches; 0 = as many as it reads."""
+    stride_bytes: Index | None = None
+    """The distance of the prefetched planes, if they are not those that are being read."""
 
 
 def pair_of(kind: str) -> int:
@@ -89,15 +89,14 @@ def dots(
     columns = target().vector_bytes // 4
     registers = min(width // columns, {1: 8, 2: 4}.get(len(rows), 2))
     passes = width // (columns * registers)
+    stride_bytes = planes.step * BYTES[planes.kind] if prefetcher.stride_bytes is None else prefetcher.stride_bytes
     results: list[list[Value]] = [[] for _ in rows]
     for first in range(0, width, columns * registers):
         sums = [[RegisterSums(I32 if integers else F32) for _ in range(registers)] for _ in rows]
         for step in loop(0, (length + (count * pair - 1)) // (count * pair)):
             for plane in range(count):
-                ahead = Array(prefetcher.pointer.get(), planes.kind, planes.shape, planes.stride)[plane].pointer
-                for offset in range(
-                    0, prefetcher.lines * _CACHE_LINE or step_bytes(planes.kind) // passes, _CACHE_LINE
-                ):
+                ahead = moved(prefetcher.pointer.get(), plane * stride_bytes)
+                for offset in range(0, step_bytes(planes.kind) // passes, _CACHE_LINE):
                     prefetch(moved(ahead, offset))
                 starts = (step * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
                 weights = [planes[plane].load(start, columns * pair) for start in starts]
@@ -143,6 +142,10 @@ class RegisterSums:
             # An empty instruction. It keeps LLVM from regrouping the sums, for which the registers would not suffice.
             sums = emit(f'call {sums.type} asm sideeffect "", "=v,0"({sums})', sums.kind, sums.lanes)
         self._sums.set(sums)
+
+    def shift_down(self, bits: int) -> None:
+        """Divides the integer sums so far, which must be multiples of it, by ``2**bits``."""
+        self._sums.set(self._sums.get() >> bits)
 
     def take(self) -> Value:
         """Returns each column's sum, and starts again from zero."""

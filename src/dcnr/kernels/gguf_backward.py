@@ -8,8 +8,8 @@ from functools import cache
 
 from dcnr.kernels.arithmetic import at_least, at_most, magnitude, widen
 from dcnr.kernels.binding import Kernel, kernel
-from dcnr.kernels.block_layout import CHUNK, PackedBlock
-from dcnr.kernels.language import F32, I32, Array, Index, Value, Variable, loop, moved, prefetch, target, zeros
+from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock
+from dcnr.kernels.language import F32, I32, Array, Index, Value, Variable, loop, zeros
 from dcnr.kernels.linear import BLOCK, PLANES
 from dcnr.kernels.linear_backward import GRADIENTS, Int8Tiles, cost, covers, multiply
 from dcnr.model.tensor_types import TensorType
@@ -35,7 +35,7 @@ class _BlockTiles:
     def columns(self, group: Value, panel: Value, factor: Value) -> Iterator[tuple[Index, Value]]:
         for first in loop(0, GROUP, CHUNK):
             block, inside = self._block(panel, group * GROUP + first)
-            for step, pairs in enumerate(block.pairs(inside // CHUNK, target().vector_bytes // 4)):
+            for step, pairs in enumerate(block.pairs(inside // CHUNK)):
                 if 2 * step % self.kind.group == 0:
                     scales, offsets = (each * factor for each in self._affine(panel, group * GROUP + first + 2 * step))
                 words = pairs.view(I32)
@@ -45,17 +45,17 @@ class _BlockTiles:
 
     def prefetch(self, group: Value, panel: Value) -> None:
         kind, (block, inside) = self.kind, self._block(panel, group * GROUP)
-        codes_bytes, size_bytes = PANEL * kind.bits // 8, PANEL * kind.packed_block_bytes
-        codes = moved(block.data.pointer, inside * codes_bytes)
-        for at in range(0, GROUP * codes_bytes if kind.subscales else 2 * size_bytes, 64):
-            prefetch(moved(codes, at))
-        for at in range(kind.block * codes_bytes, size_bytes, 64) if kind.subscales else ():
-            prefetch(block.data.address(at))
+        input_bytes, size_bytes = ROWS * kind.bits // 8, ROWS * kind.packed_block_bytes
+        if kind.subscales:
+            block.prefetch(inside * input_bytes, GROUP * input_bytes + 1)
+            block.prefetch(kind.block * input_bytes, size_bytes - kind.block * input_bytes + 63)
+        else:
+            block.prefetch(0, GROUP // kind.block * size_bytes + 63)
 
     def _block(self, panel: Value, at: Value) -> tuple[PackedBlock, Value]:
         """Returns the block of input ``at`` and the input's index in it. Beyond the matrix, where results are dropped, it is the last one."""
-        index = at_most(at // self.kind.block, self.weights.size(1) - 1)
-        return PackedBlock(self.kind, self.weights[panel, index]), at % self.kind.block
+        index = at_most(at // self.kind.block, self.weights.size(2) - 1)
+        return PackedBlock(self.kind, self.weights, panel, index), at % self.kind.block
 
     def _affine(self, panel: Value, at: Value) -> tuple[Value, Value]:
         """Returns the factors and the addends that turn the levels of input ``at``, without their zero point, into weights."""
@@ -77,7 +77,7 @@ def block_matmul(kind: TensorType) -> Kernel:
         cost=cost,
         requires=lambda sizes: covers(sizes) and sizes["width"] == sizes["blocks"] * kind.block,
         **GRADIENTS,
-        weights=f"i8[panels, blocks, {PANEL * kind.packed_block_bytes}]",
+        weights=f"i8[{PLANES}, panels, blocks, {ROWS * kind.packed_block_bytes}]",
         groups="i64",
         columns="f32[2, width]",
         dx="out f32[rows, width]",
@@ -85,7 +85,7 @@ def block_matmul(kind: TensorType) -> Kernel:
     def block_matmul_backward(
         first: Value, end: Value, quantized: Array, affine: Array, weights: Array, groups: Value, columns: Array, dx: Array
     ) -> None:  # fmt: skip
-        multiply(first, end, quantized, affine, _BlockTiles(kind, weights), weights.size(0), columns, dx)
+        multiply(first, end, quantized, affine, _BlockTiles(kind, weights), weights.size(1), columns, dx)
 
     return block_matmul_backward
 

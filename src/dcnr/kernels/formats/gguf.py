@@ -10,9 +10,10 @@ import numpy as np
 
 from dcnr.kernels import block_linear, gguf_backward
 from dcnr.kernels.binding import NDArray, blocks
-from dcnr.kernels.block_layout import pack_blocks, unpack_rows
+from dcnr.kernels.block_layout import ROWS, pack_blocks, unpack_rows
 from dcnr.kernels.block_linear import SPAN, SUMS
 from dcnr.kernels.formats.grouped import GroupedMatrix
+from dcnr.kernels.linear import PLANES
 from dcnr.kernels.matrix import (
     Allocate,
     Calls,
@@ -36,7 +37,7 @@ _PACKED_WEIGHTS: Final = 1 << 18
 class BlockMatrix(Matrix):
     """A matrix of a quantized type, in the layout of :mod:`dcnr.kernels.block_layout`."""
 
-    LAYOUT = (1, *GroupedMatrix.LAYOUT)
+    LAYOUT = (2, *GroupedMatrix.LAYOUT)
 
     def __init__(self, format: WeightFormat, parts: Sequence[Parameter], allocate: Allocate) -> None:
         self._kind = TENSOR_TYPES[tensor_type(parts)]
@@ -49,7 +50,7 @@ class BlockMatrix(Matrix):
         return cls(format, parts, allocate)
 
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:
-        shape = self.panels, self.width // self._kind.block, PANEL * self._kind.packed_block_bytes
+        shape = PLANES, self.panels, self.width // self._kind.block, ROWS * self._kind.packed_block_bytes
         return {"weights": allocate(shape, np.int8)}
 
     def fill(self, parts: Sequence[Parameter], name: str) -> None:
@@ -57,7 +58,7 @@ class BlockMatrix(Matrix):
         for panels, rows in _whole_panels(self, parts):
             fields = decode(rows, self._kind)
             check_finite(fields.scales, name)
-            pack_blocks(fields, self._kind, self.arrays["weights"][panels])
+            pack_blocks(fields, self._kind, self.arrays["weights"][:, panels])
 
     def dequantize(self, indexes: NDArray) -> NDArray:
         rows = np.zeros((len(indexes), self.groups * GROUP), np.float32)
