@@ -13,7 +13,10 @@ _PLACEMENTS = {"whole": "on {} PNode{}", "split": "only split, over {} PNode{}",
 
 
 def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Predict which recommended models the PNodes can serve and fine-tune, and how fast. Downloads nothing."""
+    """Suggest models that the PNodes can serve and fine-tune.
+
+    Predicts the memory, the tokens per second and the hours of fine-tuning for a few recommended models. Downloads nothing.
+    """
     from dcnr.planning.candidates import read_pnodes, usable
     from dcnr.planning.recommended import RECOMMENDED, VARIANT, in_q4_k_m
     from dcnr.planning.suggestions import DATA, fine_tuning_forecast, serving_forecast, stored_bytes
