@@ -1,5 +1,8 @@
 """The packing and the kernels of each GGUF tensor type, against the package ``gguf`` and NumPy in float64."""
 
+import os
+import subprocess
+
 import gguf
 import numpy as np
 import pytest
@@ -14,6 +17,7 @@ from dcnr.kernels.program import Program
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.runtime.gguf_blocks import dequantize
+from tests.aarch64 import ROOT, aarch64_python
 from tests.gguf_types import QUANTIZED, random_blocks, random_bytes
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, guarded, noise, poisoned
 
@@ -138,3 +142,20 @@ def paths():
 @pytest.mark.parametrize(("name", "target"), list(paths()))
 def test_every_code_path_computes_the_known_answers(name, target):
     assert tuple(known_answer(name, RUNNABLE[target], backward) for backward in (False, True)) == KNOWN_ANSWERS[name]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "names",
+    [pytest.param(["IQ4_XS"], marks=pytest.mark.trial), pytest.param(TENSOR_TYPES, marks=pytest.mark.trial(long=True))],
+    ids=["one", "all"],
+)
+def test_aarch64_computes_the_known_answers(names):
+    """A codebook is the only part for which ARM has other code than the target ``generic``."""
+    code = (
+        "import platform, sys; from dcnr.kernels import gguf_self_test, target;"
+        "print(platform.machine(), gguf_self_test.why_wrong(sys.argv[1:], target.find_target(), training=True))"
+    )
+    environment = os.environ | {"PYTHONPATH": str(ROOT / "src")}
+    printed = subprocess.check_output([*aarch64_python(), "-c", code, *names], env=environment, text=True)
+    assert printed.split() == ["aarch64"]

@@ -37,6 +37,8 @@ def random_weights(network, seed=0):
 
 
 def state_object(parameters):
+    if isinstance(parameters, bytes):
+        return parameters
     tensors = sorted((f"param.{name}", values) for name, values in parameters.items())
     header = state_format.encode_header([(key, "F32", values.shape) for key, values in tensors])
     return header + b"".join(values.tobytes() for _, values in tensors)

@@ -7,7 +7,6 @@ The digests are stored. ``python -m tests.qlora.test_equal_bits`` adds the missi
 import json
 import os
 import platform
-import shutil
 import subprocess
 import sys
 from functools import cache
@@ -20,6 +19,7 @@ from dcnr.huggingface.families import FAMILIES
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.qlora.engines import int8_engines
+from tests.aarch64 import aarch64_python
 from tests.inference.test_equal_bits import CONFIGS, TEMPLATES
 from tests.kernels.running import RUNNABLE
 from tests.qlora.sessions import ALL, Session, digest
@@ -30,8 +30,6 @@ FILE = Path(__file__).with_name("digests.json")
 DIGESTS = json.loads(FILE.read_text())
 LENGTH = 75
 ROOT = Path(__file__).parents[2]
-AARCH64 = Path(os.environ.get("AARCH64_PREFIX", ROOT / "build/programs/aarch64"))
-"""A conda environment for linux-aarch64, as ``.ci/run`` creates it."""
 SOME = 600_000
 """Spare bytes with which some kernel groups keep their activations, and others do not."""
 
@@ -107,12 +105,7 @@ def test_contributors_and_updaters_import_no_torch():
 )
 def test_aarch64_has_the_same_bits(names):
     """One model is enough to run every kernel, because the process begins with the known-answer test."""
-    if not (shutil.which("qemu-aarch64") and AARCH64.is_dir()):
-        missing = pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip
-        missing("needs Debian's qemu-user, and Python for aarch64 in AARCH64_PREFIX")
-    libraries = AARCH64 / "aarch64-conda-linux-gnu/sysroot"
-    python = ["qemu-aarch64", "-cpu", "cortex-a72", "-L", libraries, AARCH64 / "bin/python"]
-    assert in_another_process(python, names) == ["aarch64", *(DIGESTS[name] for name in names)]
+    assert in_another_process(aarch64_python(), names) == ["aarch64", *(DIGESTS[name] for name in names)]
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
+from dcnr.model.tensor_types import check_frozen
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.runtime.keywords import method_of
 from dcnr.session.chat import Example
@@ -235,7 +236,8 @@ class AsyncClient(PeopleRequests):
         if init_from and (source := await self.named_release(init_from)) is not None:
             options = replace(options, lora=implied_lora(options.lora, source.release.rewrites))
             check_continued(options.lora, source.release.rewrites, source.release.name)
-        if rewrites := options.recipe().rewrites:  # These checks come before data are prepared.
+        check_frozen(definition, options.lora)  # These checks come before data are prepared.
+        if rewrites := options.recipe().rewrites:
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
         if options.recipe().int8_base:

@@ -72,7 +72,7 @@ def _piece_name(checks: Validator, position: int, required: Sequence[str | None]
 
 def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], members: list[list[int]]) -> Network:
     order = [position for vnodes in members for position in vnodes]
-    parameters = [checks.held(position) for position in range(len(checks.nodes))]
+    parameters = [checks.typed(position) for position in range(len(checks.nodes))]
     reaches = _reaches_cost(checks, order)
     unfrozen = [bool(parameters[p]) and checks.settled(p)["trainable"] is not False for p in range(len(checks.nodes))]
     uses: dict[VNodeId, list[VNodeId]] = {}

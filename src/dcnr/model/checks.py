@@ -86,7 +86,7 @@ class Validator:
         for position, node in enumerate(self.nodes):
             if self.output_specs[position] is not None and node.config.get(TENSOR_TYPES_KEY):
                 try:
-                    self.held(position)
+                    self.typed(position)
                 except Mismatch as mismatch:
                     self.problem(node, str(mismatch))
 
@@ -402,9 +402,16 @@ class Validator:
     def held(self, position: int) -> tuple[ParameterSpec, ...]:
         kind = self.kinds[position]
         assert kind is not None
-        settings, tied = self.settled(position), self.holder_of[position] is not None
-        own = tuple(p for p in kind.parameters(settings) if not tied or p.name != kind.tensor)
-        return typed(own, kind.matrices, settings)
+        all_of_them = kind.parameters(self.settled(position))
+        if self.holder_of[position] is None:
+            return all_of_them
+        return tuple(p for p in all_of_them if p.name != kind.tensor)
+
+    def typed(self, position: int) -> tuple[ParameterSpec, ...]:
+        """Returns a node's own parameters with their GGUF tensor types. Raises :class:`Mismatch`."""
+        kind = self.kinds[position]
+        assert kind is not None
+        return typed(self.held(position), () if kind.package else kind.matrices, self.settled(position))
 
     def measured(self, position: int) -> int:
         """Returns the node whose parameters a metric on node ``position`` measures: itself, or its tied weight's owner if it has none."""

@@ -6,8 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dcnr.errors import UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
+from dcnr.model.lora import LoRA
 from dcnr.model.node_type import Mismatch, ParameterSpec, Settings
 
 TENSOR_TYPES_KEY: Final = "tensor_types"
@@ -106,6 +108,16 @@ def typed(
             )
         specs[name] = replace(specs[name], tensor_type=kind)
     return tuple(specs.values())
+
+
+def check_frozen(definition: Definition, lora: LoRA | None) -> None:
+    """Raises :class:`UsageError` if a session without LoRA would change weights that have a GGUF tensor type."""
+    if lora is None and any(node.config.get(TENSOR_TYPES_KEY) for node in definition.nodes):
+        raise UsageError(
+            f"the weights of {definition.name!r} are from a GGUF file, and stay as they are: train an adapter with --lora. To train all "
+            "weights, import the original model instead",
+            argument="lora",
+        )
 
 
 def with_tensor_types(definition: Definition, types: Mapping[VNodeId, Mapping[str, str]]) -> Definition:

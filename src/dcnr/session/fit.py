@@ -200,12 +200,12 @@ def same_weights(network: Network, source: Network, whose: str = "session") -> N
 
 
 _Parameter = tuple[str, tuple[int, ...]]
-"""The dtype and the shape of a parameter tensor."""
+"""The dtype or GGUF tensor type, and the shape of a parameter tensor."""
 
 
 def _weights(network: Network) -> dict[str, _Parameter]:
     run = {
-        f"{vnode}.{spec.name}": (spec.dtype, spec.shape)
+        f"{vnode}.{spec.name}": (spec.tensor_type or spec.dtype, spec.shape)
         for vnode, info in network.vnodes.items()
         for spec in info.parameters
     }

@@ -21,6 +21,7 @@ from dcnr.model.compatibility import recorded, required
 from dcnr.model.lora import LoRA, check_base, check_continued, is_lora
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.tensor_types import check_frozen
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import PREFIX_LEAST
@@ -119,6 +120,7 @@ class Creation:
             raise NotInThisVersion(f"mode {recipe.mode!r} is not supported in this version")
         recipe.check_delay()
         check_base(recipe.lora, message.init_from, network.definition.name)
+        check_frozen(network.definition, recipe.lora)
         check_name(message.name)
         if any(message.name == other.definition.name for other in self._sessions.networks.values()):
             raise UsageError(f"name: {message.name!r} is the name of a model, choose another one", argument="name")
