@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from dataclasses import replace
 
 import gguf
 import numpy as np
@@ -159,3 +160,11 @@ def test_aarch64_computes_the_known_answers(names):
     environment = os.environ | {"PYTHONPATH": str(ROOT / "src")}
     printed = subprocess.check_output([*aarch64_python(), "-c", code, *names], env=environment, text=True)
     assert printed.split() == ["aarch64"]
+
+
+@pytest.mark.trial
+def test_registers_of_64_bytes_span_two_planes():
+    """The layout of AVX-512's registers, on any CPU."""
+    wide = replace(RUNNABLE["generic"], vector_bytes=64, byte_shuffle="")
+    for name in ("Q4_K", "Q6_K"):
+        assert known_answer(name, wide, False) == KNOWN_ANSWERS[name][0]

@@ -73,7 +73,8 @@ def test_the_batch_the_threads_and_the_packed_file_change_no_bit(tmp_path):
         logits("gguf", 7, Backend(target=NATIVE, threads=3), packed=packed),
     ]
     assert set(map(digest, found)) == {"75705a3f6bae"}
-    assert packed.path.stat().st_size == pytest.approx(serving_bytes(NETWORK, "gguf")[0], rel=0.02)
+    others = sum(spec.bytes for info in NETWORK.vnodes.values() for spec in info.parameters if not spec.tensor_type)
+    assert packed.path.stat().st_size + others == pytest.approx(serving_bytes(NETWORK, "gguf")[0], abs=100)
 
 
 def test_gradients_are_those_of_the_dequantized_weights_with_any_threads_stages_and_checkpointing():

@@ -27,6 +27,7 @@ class Blocks(NamedTuple):
 def decode(data: Array, kind: TensorType) -> Blocks:
     """Splits bytes, as uint8, into the fields of their blocks."""
     data = data.reshape(-1, kind.block_bytes)
+    codes: Array
     end = 2 * (1 + kind.has_offset)
     scales, rest, subscales = data[:, :end], data[:, end:], data[:, :0]
     match kind.name:
@@ -37,10 +38,9 @@ def decode(data: Array, kind: TensorType) -> Blocks:
         case "Q5_0" | "Q5_1":
             codes = _fields(rest[:, 4:], 4, 16) | np.unpackbits(rest[:, :4], axis=1, bitorder="little") * 16
         case "Q4_K" | "Q5_K":
-            low, top = rest[:, :8] & 63, rest[:, :8] >> 6
-            high = _fields(rest[:, 8:12], 4, 4) | top * 16
-            # The file has minima, which are subtracted.
-            subscales = np.hstack([low[:, :4], high[:, :4], -low[:, 4:], -high[:, 4:]])
+            low, high = rest[:, :8] & 63, _fields(rest[:, 8:12], 4, 4) | (rest[:, :8] >> 6) * 16
+            minima = np.hstack([low[:, 4:], high[:, 4:]])
+            subscales = np.hstack([low[:, :4], high[:, :4], np.negative(minima)])
             codes = _fields(rest[:, -128:], 4, 32)
             if kind.bits == 5:
                 codes |= _fields(rest[:, 12:44], 1, 32) * 16
