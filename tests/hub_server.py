@@ -67,7 +67,7 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
                 self._send(200, json.dumps(self._description(name, files)).encode())
             elif name in hub.gated:
                 self._send(403, b"", {"X-Error-Code": "GatedRepo"})
-            elif (file := "/".join(rest[2:])) not in files:
+            elif (file := unquote("/".join(rest[2:]))) not in files:
                 self._send(404, b"", {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": COMMIT})
             else:
                 self._file(file, files[file])
@@ -91,9 +91,10 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
             if not part:
                 self._send(200, data, headers)
                 return
-            first = int(part.removeprefix("bytes=").partition("-")[0])
-            headers["Content-Range"] = f"bytes {first}-{len(data) - 1}/{len(data)}"
-            self._send(206, data[first:], headers)
+            first, _, last = part.removeprefix("bytes=").partition("-")
+            end = min(int(last or len(data)) + 1, len(data))
+            headers["Content-Range"] = f"bytes {first}-{end - 1}/{len(data)}"
+            self._send(206, data[int(first) : end], headers)
 
         def _send(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
             self.send_response(status)

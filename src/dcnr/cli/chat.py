@@ -38,8 +38,8 @@ def chat(
         str,
         typer.Argument(
             metavar="[MODEL]",
-            help="A release, a model or a session, or OWNER/NAME of the Hugging Face Hub. Default: the release that was promoted last, "
-            f"or else {DEFAULT}.",
+            help="A release, a model or a session, OWNER/NAME of the Hugging Face Hub, or a GGUF model as for `dcnr model import-gguf`. "
+            f"Default: the release that was promoted last, or else {DEFAULT}.",
         ),
     ] = "",
     system: Annotated[str, typer.Option(help="System prompt: instructions for the model.")] = "",

@@ -1,4 +1,4 @@
-"""``dcnr model import-hf``: imports Hugging Face models as releases. ``train``, ``generate`` and ``chat`` use it to download a model."""
+"""``dcnr model import-hf`` and ``import-gguf``: import published models as releases. ``train``, ``generate`` and ``chat`` use them to download a model."""
 
 from __future__ import annotations
 
@@ -25,8 +25,19 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
+    from dcnr.huggingface.gguf_sources import GgufSource
     from dcnr.huggingface.hub import OnHub
+    from dcnr.roles.model_sources import Source
     from dcnr.session.release import ReleaseInfo
+
+ContextOption = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        help="Default row length of training sessions, in tokens; it does not limit serving. Default: the model's positions, but at most 1024.",
+    ),
+]
+RevisionOption = Annotated[str, typer.Option(help="A branch, tag or commit on the hub. Default: the newest.")]
 
 
 def import_hf(
@@ -40,14 +51,8 @@ def import_hf(
     name: Annotated[
         str, typer.Option(help="Name of the release. Default: the name on the hub, or of the folder.")
     ] = "",
-    context: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            help="Default row length of training sessions, in tokens; it does not limit serving. Default: the model's positions, but at most 1024.",
-        ),
-    ] = None,
-    revision: Annotated[str, typer.Option(help="A branch, tag or commit on the hub. Default: the newest.")] = "",
+    context: ContextOption = None,
+    revision: RevisionOption = "",
     base: Annotated[
         str,
         typer.Option(metavar="RELEASE", help="The base of a LoRA adapter. Default: the model that the adapter names."),
@@ -61,64 +66,90 @@ def import_hf(
     Before a download, it shows the size, the license, and whether the model fits the connected PNodes.
     """
     from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.hub import find, located
+    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.roles.model_sources import locate, resolved
     from dcnr.session.release import check_release_name
 
     if name:
         check_release_name(name)
-    where = located(source, revision)
+    where = locate(source, revision)
     with open_client(network) as net:
-        found = where if isinstance(where, Path) else find(*where)
-        if base and not is_adapter(found, context):
+        found = resolved(where)
+        if base and (isinstance(found, GgufSource) or not is_adapter(found, context)):
             raise UsageError(f"base: {source} is a complete model, but only an adapter has a base", argument="base")
         made = from_source(net, found, name=name, context=context, base=base, yes=yes)
     print_result(json, release_facts(made), made.release.name)
 
 
-def from_source(
-    net: Client, source: Path | OnHub, *, name: str = "", context: int | None = None, base: str = "", yes: bool = False
-) -> ReleaseInfo:
-    """Imports a model or a LoRA adapter, from a folder or from the hub."""
-    from dcnr.huggingface.adapters import is_adapter
+def import_gguf(
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="FILE|NAME",
+            help="A GGUF file or any part of a split one, OWNER/REPO:Q4_K_M on the Hugging Face Hub, or a model of the local Ollama.",
+        ),
+    ],
+    name: Annotated[str, typer.Option(help="Name of the release. Default: that of the file or model.")] = "",
+    context: ContextOption = None,
+    revision: RevisionOption = "",
+    yes: YesOption = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Import a GGUF file as a release. Its weights stay as they are quantized.
 
+    The tokenizer and the chat template come from the file. A model that is not supported is refused before its download.
+    """
+    from dcnr.roles.model_sources import locate, resolved
+    from dcnr.session.release import check_release_name
+
+    if name:
+        check_release_name(name)
+    where = locate(source, revision, only_gguf=True)
+    with open_client(network) as net:
+        made = from_source(net, resolved(where), name=name, context=context, yes=yes)
+    print_result(json, release_facts(made), made.release.name)
+
+
+def from_source(
+    net: Client,
+    source: Source,
+    *,
+    name: str = "",
+    context: int | None = None,
+    context_most: int = CONTEXT,
+    base: str = "",
+    yes: bool = False,
+) -> ReleaseInfo:
+    """Imports a model or a LoRA adapter, from a folder, from the hub or from a GGUF file."""
+    from dcnr.huggingface.adapters import is_adapter
+    from dcnr.huggingface.gguf_sources import GgufSource
+
+    if isinstance(source, GgufSource):
+        return _from_gguf(net, source, name, context, context_most, yes)
     if is_adapter(source, context):
         return from_adapter(net, source, name=name, base=base, yes=yes)
     if isinstance(source, Path):
         return from_folder(net, source, name=name, context=context)
-    return from_hub(net, source, name=name, context=context, yes=yes)
+    return from_hub(net, source, name=name, context=context, context_most=context_most, yes=yes)
 
 
 def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:
-    """Resolves ``target`` to the name of a model, session or release on the network. An unknown name of a Hugging Face model is imported
-    first, after a confirmation unless ``yes``, with a context length of at most ``context_most``."""
-    from dcnr.huggingface.hub import find, hub_name
+    """Resolves ``target`` to the name of a model, session or release on the network. A GGUF file, a model of Ollama or an unknown name of
+    the hub is imported first, with a context length of at most ``context_most``. A download needs a confirmation unless ``yes``."""
+    from dcnr.roles.model_sources import outside_network
 
-    name, revision = hub_name(target)
-    if not name or (not revision and _knows(net, name)):
-        return name or target
-    try:
-        on_hub = find(name, revision)
-    except (UnknownName, Unavailable) as error:
-        raise type(error)(f"there is no file, model or release {name!r}, and {error}") from error
-    if on_hub.is_adapter:
-        return from_adapter(net, on_hub, yes=yes).release.name
-    return from_hub(net, on_hub, context_most=context_most, yes=yes).release.name
-
-
-def _knows(net: Client, name: str) -> bool:
-    if any(name in (session.name, session.network_name) for session in net.sessions()):
-        return True
-    return any(name == known.name for known in net.networks()) or _existing(net, name) is not None
-
-
-def _existing(net: Client, name: str) -> ReleaseInfo | None:
-    known = net.named_release(name)
-    return known if known is not None and known.release.name == name else None
+    found = outside_network(target, net)
+    if isinstance(found, str):
+        return found
+    return from_source(net, found, context_most=context_most, yes=yes).release.name
 
 
 def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> ReleaseInfo | None:
     """Returns the release if this model was already imported under ``name``. Raises :class:`UsageError` if something else has the name."""
-    known = _existing(net, name)
+    from dcnr.roles.model_sources import exact_release
+
+    known = exact_release(net, name)
     if known is None:
         net.check_release(name)
     elif any(known.release.origin.get(key) != value for key, value in origin.items()):
@@ -158,6 +189,33 @@ def from_hub(
         pretrained = read_pretrained(folder, context=context, context_most=context_most, origin=on_hub.origin)
         _remark(pretrained)
         return net.add_release(pretrained, name=name, on_progress=progress)
+
+
+def _from_gguf(
+    net: Client, source: GgufSource, name: str, context: int | None, context_most: int, yes: bool
+) -> ReleaseInfo:
+    """Imports a GGUF model, unless a release has the same file. A download needs a confirmation unless ``yes``."""
+    from dcnr.huggingface import hub
+    from dcnr.huggingface.gguf_import import read_gguf
+    from dcnr.roles.model_sources import exact_release
+
+    model, origin = read_gguf(source, context=context, context_most=context_most), source.origin()
+    for known in net.releases() if context is None else ():
+        if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name):
+            return known
+    if not name and exact_release(net, name := str(origin["gguf"])) is not None and context is None:
+        warn(f"the release {name} has other weights than this file, which gets a name of its own")
+        name += f"-{str(origin['digest'])[:8]}"
+    _imported(net, name, {"digest": origin["digest"]})
+    if source.on_hub is not None:
+        left = hub.left_bytes(source.on_hub)
+        print_understood({"file": str(origin["file"]), **_facts(source.on_hub, left, model.definition, net)})
+        if left:
+            _ask(f"Download {source.name}?", yes)
+    for remark in model.remarks:
+        warn(remark)
+    with progress_bar() as progress:
+        return net.add_release(model.fetched(progress), name=name, on_progress=progress)
 
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:

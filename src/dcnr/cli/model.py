@@ -290,6 +290,7 @@ def _print_keys(keys: Iterable[Key]) -> None:
 
 app.command("suggest")(suggest.suggest)
 app.command("import-hf")(hub.import_hf)
+app.command("import-gguf")(hub.import_gguf)
 app.command("export-hf")(export.export_hf)
 app.command("export-gguf")(export.export_gguf)
 app.command("export")(export.export)

@@ -63,7 +63,8 @@ def plan(
         str,
         typer.Argument(
             metavar="MODEL",
-            help="A model file, a model's name or id, a release, or OWNER/NAME on the Hugging Face Hub, whose weights are not downloaded.",
+            help="A model file, a model's name or id, a release, OWNER/NAME on the Hugging Face Hub, or a GGUF model as for "
+            "`dcnr model import-gguf`. No weights are downloaded.",
         ),
     ],
     data: Annotated[

@@ -46,6 +46,10 @@ def release_facts(info: ReleaseInfo) -> dict[str, Any]:
 def came_from(info: ReleaseInfo) -> str:
     """Where the weights of a release come from, in words."""
     match info.release.origin:
+        case {"gguf": name, "quantization": quantization, **more}:
+            keys = ("file", "revision", "base_model")
+            known = (f"{key.replace('_', ' ')} {more[key]}" for key in keys if key in more)
+            return ", ".join([f"{name}{' in Ollama' * ('ollama' in more)}", f"GGUF {quantization}", *known])
         case {"hub": hub, "revision": revision}:
             return f"{hub}, revision {str(revision)[:12]}"
         case {"folder": folder}:

@@ -34,8 +34,8 @@ def serve(
         str,
         typer.Argument(
             metavar="[MODEL]",
-            help="A release, a model or a session, OWNER/NAME of the Hugging Face Hub, or a folder with such a model. Default: as for "
-            "`dcnr chat`.",
+            help="A release, a model or a session, OWNER/NAME of the Hugging Face Hub, a folder with such a model, or a GGUF model as "
+            "for `dcnr model import-gguf`. Default: as for `dcnr chat`.",
         ),
     ] = "",
     host: Annotated[
@@ -60,12 +60,13 @@ def serve(
     keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
     from dcnr.roles.client import connect
     from dcnr.roles.gateway import run_gateway
+    from dcnr.roles.model_sources import is_published
     from dcnr.roles.web import listening, reachable_url
 
     is_folder = bool(name) and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json"))
-    if not is_folder and (name.startswith((".", "/", "~")) or name.lower().endswith(".gguf")):
+    if not (is_folder or is_published(name)) and (name.startswith((".", "/", "~")) or name.lower().endswith(".gguf")):
         raise UsageError(
-            f"{name}: expected a folder with a Hugging Face model and its config.json, or the name of a model"
+            f"{name}: expected a GGUF file, a folder with a Hugging Face model and its config.json, or the name of a model"
         )
     try:
         with listening(listen):  # A port that is taken is reported before a download.

@@ -93,8 +93,8 @@ def train(
         str,
         typer.Argument(
             metavar="FILE|NAME|ID",
-            help="A model file, the name or id of a registered model, or a release, which begins with its weights. OWNER/NAME can be on "
-            "the Hugging Face Hub.",
+            help="A model file, the name or id of a registered model, or a release, which begins with its weights. Also a GGUF model, or "
+            "OWNER/NAME on the hub.",
         ),
     ],
     data: Annotated[
@@ -173,6 +173,7 @@ def train(
     from dcnr.model.node_type import PRECISIONS
     from dcnr.planning.remarks import idle_remark, mixed_remark
     from dcnr.roles.client import check_reading
+    from dcnr.roles.model_sources import is_published
     from dcnr.session.record import check_name
 
     steps, precision = options["steps"], options["precision"]
@@ -201,7 +202,7 @@ def train(
     # Only the network knows whether a release is an adapter, which implies --lora.
     undecided = options["lora"] is None and steps is None and "epochs" not in options
     refuse_idle(TrainOptions(model, data, **(options | {"lora": LoRA()} if undecided else options)))
-    written = read_model(model)
+    written = model if is_published(model) else read_model(model)
     if undecided and not isinstance(written, str):
         raise UsageError(NO_LENGTH)
     from_files = is_files(data)

@@ -55,7 +55,7 @@ class ReleaseRequests(Requests):
     ) -> ReleaseInfo:
         """Upload a model or an adapter. Objects that the network already has are not sent again, so a retry resumes the upload.
 
-        ``name``: by default, that which the model has in the hub, or that of its definition. ``on_progress`` is called with what is being
+        ``name``: by default, that of its GGUF file, that which the model has in the hub, or that of its definition. ``on_progress`` is called with what is being
         done, the bytes that are done, and all bytes. ``base``: the release to which an adapter applies; by default the one that it names.
         Raises :class:`UsageError` if the name is taken, and :class:`UnknownName` if an adapter's base is no release.
         """
@@ -64,7 +64,7 @@ class ReleaseRequests(Requests):
         if base:
             raise UsageError("base: found a complete model, but only an adapter has a base", argument="base")
         definition = pretrained.definition
-        name = name or str(pretrained.origin.get("hub", "")) or definition.name
+        name = name or str(pretrained.origin.get("gguf") or pretrained.origin.get("hub") or definition.name)
         if definition.name == name:  # A name must not mean both a release and a model.
             definition = replace(definition, name=f"{name}-model")
         network = analyse(definition)

@@ -2,7 +2,8 @@
 
 Start at :mod:`.importing` and :mod:`.exporting`. :mod:`.families` is the table of the supported architectures, :mod:`.decoder` builds their
 graph, :mod:`.recognition` matches a graph against it, :mod:`.hub` downloads models, and :mod:`.adapters` reads and writes the LoRA
-adapters of ``peft``. :mod:`.gguf_file`, :mod:`.gguf_text` and :mod:`.modelfile` export for llama.cpp and Ollama.
+adapters of ``peft``. :mod:`.gguf_file`, :mod:`.gguf_text` and :mod:`.modelfile` export for llama.cpp and Ollama, and
+:mod:`.gguf_import` reads their files.
 """
 
 from dcnr.huggingface.exporting import write_pretrained

@@ -1,14 +1,28 @@
-"""Finds the GGUF files that a name means."""
+"""The places where a GGUF model can be: the disk, the hub, or an installation of Ollama. No Ollama server is contacted."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import hashlib
+import importlib.util
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import cache, partial
 from pathlib import Path
 
-from dcnr.errors import InvalidData
+from dcnr.errors import InvalidData, UsageError
+from dcnr.huggingface import hub
+from dcnr.huggingface.gguf_variants import LATEST, PREFERRED, choose, is_gguf_name, parts_of, stem_of, variant_of
+from dcnr.huggingface.small_files import read_json
 
 MAGIC = b"GGUF"
+_OLLAMA_DEFAULTS = ("registry.ollama.ai", "library")
+"""The host and the namespace of a name in Ollama that has none."""
+_OLLAMA_LAYER = "application/vnd.ollama.image."
+_OLLAMA_UNUSED = {"system": "system prompt", "params": "parameters", "messages": "messages"}
+_NAME_CHARACTERS = 90
+"""Length to which the default name of a release is cut. It leaves room for a suffix."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,11 +32,39 @@ class Part:
     name: str
     size_bytes: int
     read: Callable[[int, int], bytes]
-    """Returns exactly the bytes of a range, given its offset and size."""
+    """Returns the bytes of a range, given its offset and size. There are fewer only at the end of the file."""
+    digest: Callable[[], str]
+    """Returns the sha256 of the content, or the ETag of a hub that does not know it."""
 
 
-def local_part(path: Path) -> Part:
-    """Opens a file on the disk. Raises :class:`InvalidData`, as does a read after the file has changed."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GgufSource:
+    """A GGUF model of which nothing has been read yet."""
+
+    name: str
+    """The file's name without its extension, the name in Ollama, or OWNER/REPO:VARIANT."""
+    parts: tuple[Part, ...]
+    place: Mapping[str, str | int]
+    """The keys of a release's origin that say where the model is from."""
+    instead: str = f"the variant {PREFERRED[0]}"
+    """What to fetch if the file has a tensor type that is not supported."""
+    on_hub: hub.OnHub | None = None
+    remarks: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if importlib.util.find_spec("gguf") is None:
+            raise UsageError("GGUF files need the package gguf: pip install 'dcnr[gguf]'")
+
+    def origin(self) -> dict[str, str | int]:
+        """Returns the origin of a release of the model, with its default name and a digest, for which a local file is read once."""
+        digests = [part.digest() for part in self.parts]
+        digest = hashlib.sha256("".join(digests).encode()).hexdigest() if digests[1:] else digests[0]
+        name = re.sub(r"[^\w./:+-]", "-", self.name)[-_NAME_CHARACTERS:].lstrip("-")
+        return {**self.place, "gguf": name, "digest": digest}
+
+
+def local_part(path: Path, sha256: str = "") -> Part:
+    """Opens a file on the disk, whose hash may be known. Raises :class:`InvalidData`, as does a read after the file has changed."""
 
     def state() -> tuple[int, int]:
         status = path.stat()
@@ -39,7 +81,79 @@ def local_part(path: Path) -> Part:
             raise InvalidData(f"{path}: cannot be read: {error.strerror}") from error
         raise InvalidData(f"{path} has changed while it was read: try again when it is complete")
 
-    if not path.is_file():
+    @cache
+    def digest() -> str:
+        hashed, step = hashlib.sha256(), 1 << 22
+        for first in range(0, opened[0], step):
+            hashed.update(read(first, step))
+        return hashed.hexdigest()
+
+    if not os.path.isfile(path):
         raise InvalidData(f"file not found: {path}")
     opened = state()
-    return Part(name=str(path), size_bytes=opened[0], read=read)
+    return Part(name=str(path), size_bytes=opened[0], read=read, digest=(lambda: sha256) if sha256 else digest)
+
+
+def is_gguf_file(path: Path) -> bool:
+    """Whether there is a file with the extension or the first bytes of GGUF. Ollama's blobs have no extension."""
+    return os.path.isfile(path) and (is_gguf_name(path.name) or local_part(path).read(0, len(MAGIC)) == MAGIC)
+
+
+def on_disk(path: Path) -> GgufSource:
+    """Returns the model in a file, in the split file of which it is a part, or the default variant in a folder."""
+    if path.is_dir():
+        path /= choose(str(path), os.listdir(path))[0]
+    files = parts_of(path.name)
+    parts = tuple(local_part(path.with_name(file)) for file in files)
+    return GgufSource(name=stem_of(path.name), parts=parts, place={"file": files[0]})
+
+
+def on_hub(model: hub.OnHub) -> GgufSource:
+    """Returns the model in GGUF files of the hub. Until a file is in the cache, the hub is asked for each range that is read."""
+
+    def part(file: hub.File) -> Part:
+        if (path := hub.cached(model, file)).is_file():
+            return local_part(path, file.etag)
+        read = partial(hub.read_range, model, file)
+        return Part(name=f"{model.name}/{file.name}", size_bytes=file.size_bytes, read=read, digest=lambda: file.etag)
+
+    first = model.weights[0].name
+    others = [f"{model.name}:{one}" for one in PREFERRED if one in model.variants and one != variant_of(first)]
+    return GgufSource(
+        name=f"{model.name}:{variant_of(first)}",
+        parts=tuple(map(part, model.weights)),
+        place=model.origin | {"file": first},
+        instead=others[0] if others else f"the variant {PREFERRED[0]} from another repository",
+        on_hub=model,
+    )
+
+
+def ollama_manifest(name: str, folders: Iterable[Path]) -> Path | None:
+    """Finds ``[[HOST/]NAMESPACE/]MODEL[:TAG]``, in any letter case, in folders of Ollama's models; ``None`` = none of them has it."""
+    model, _, tag = name.lower().partition(":")
+    words = model.split("/")
+    wanted = "/".join([*_OLLAMA_DEFAULTS[: 3 - len(words)], *words, tag or LATEST])
+    manifests = (path for folder in folders for path in sorted((folder / "manifests").glob("*/*/*/*")))
+    return next((path for path in manifests if "/".join(path.parts[-4:]).lower() == wanted), None)
+
+
+def in_ollama(manifest: Path) -> GgufSource:
+    """Returns the model that a manifest of Ollama describes. Raises :class:`InvalidData`."""
+    name = f"{'/'.join(manifest.parts[-4:-1])}:{manifest.name}"
+    name = name.removeprefix(f"{_OLLAMA_DEFAULTS[0]}/").removeprefix(f"{_OLLAMA_DEFAULTS[1]}/")
+    digests: dict[str, list[str]] = {}
+    for layer in layers if isinstance(layers := read_json(manifest).get("layers"), list) else ():
+        match layer:
+            case {"mediaType": str(kind), "digest": str(digest)} if re.fullmatch("sha256[:-][0-9a-f]{64}", digest):
+                digests.setdefault(kind.removeprefix(_OLLAMA_LAYER), []).append(digest[-64:])
+    if "adapter" in digests or "model" not in digests:
+        found = "a LoRA adapter on another model" if "adapter" in digests else "no GGUF file, as for a cloud model"
+        raise InvalidData(f"{name} in Ollama: found {found}, expected a complete model in a GGUF file")
+    unused = " and ".join(what for kind, what in _OLLAMA_UNUSED.items() if kind in digests)
+    return GgufSource(
+        name=name,
+        parts=tuple(local_part(manifest.parents[4] / "blobs" / f"sha256-{one}", one) for one in digests["model"]),
+        place={"ollama": name},
+        instead="a tag that ends in q4_K_M with `ollama pull`",
+        remarks=(f"only the GGUF file of {name} is imported, not the {unused} of its Modelfile",) * bool(unused),
+    )

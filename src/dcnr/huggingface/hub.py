@@ -2,7 +2,7 @@
 
 Files go to the cache of ``huggingface_hub`` (:mod:`.hub_cache`), but are written here. The library restarts an interrupted download,
 whereas this module resumes it. And the hub may be any mirror, so each value that becomes a path (name, commit, ETag) is validated, which
-not every version of the library does. File names are only accepted from a fixed set.
+not every version of the library does. File names are from a fixed set, or validated too.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownNam
 from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variant_of
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS
 from dcnr.model.memory import mb
@@ -47,9 +48,12 @@ DESCRIPTION = frozenset(
 """Names of the small files that are downloaded with a model: config, tokenizer, chat template and model card."""
 _NAMED_TEMPLATE = re.compile(rf"{TEMPLATES}/[\w-]+\.jinja", re.ASCII)
 _ADDRESS = re.compile(
-    r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)(?:/tree/((?:refs/pr/)?[^/?#]+)/?)?/?(?:[?#].*)?"
+    r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)"
+    r"(?:/tree/((?:refs/pr/)?[^/?#]+)/?|/(?:blob|resolve)/((?:refs/pr/)?[^/?#]+)/([^?#]+\.(?i:gguf)))?/?(?:[?#].*)?"
 )
-_NAME = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*", re.ASCII)
+_GGUF_FILE = re.compile(r"(?:\w[\w .,+=()-]*/)*\w[\w .,+=()-]*")
+"""Matches a path in a repository that cannot lead out of a folder."""
+_NAME = re.compile(rf"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*(?::{_GGUF_FILE.pattern})?", re.ASCII)
 _REPOSITORY = re.compile(r"(?:\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
 _ETAG = re.compile(r"\w[\w.+=-]{0,199}", re.ASCII)
 """Matches an ETag that is safe as a file name. The hub sends a hash, but a mirror may send anything."""
@@ -84,6 +88,12 @@ class OnHub:
     """Names of the model's small files (config, tokenizer, ...) that must be downloaded."""
     ref: str | None = None
     """The revision that the hub was asked for ('' = the newest); ``None`` = the model was found in the cache, without the hub."""
+    variants: frozenset[str] = frozenset()
+    """The variants of all GGUF files of the repository, such as ``Q4_K_M``."""
+
+    @property
+    def is_gguf(self) -> bool:
+        return is_gguf_name(self.weights[0].name)
 
     @property
     def size_bytes(self) -> int:
@@ -101,10 +111,14 @@ class OnHub:
 
 
 def hub_name(text: str) -> tuple[str, str]:
-    """Parse a hub name or a model's URL into OWNER/NAME and revision ('' = the newest); ``("", "")`` if it is neither."""
+    """Parse a hub name or a model's URL into OWNER/NAME and revision ('' = the newest); ``("", "")`` if it is neither.
+
+    The name of a GGUF file goes on with a colon and a tag: its variant, or its path in the repository.
+    """
     if address := _ADDRESS.fullmatch(text):
-        return address[1], unquote(address[2] or "")
-    return (text if _NAME.fullmatch(text) and not text.endswith((".yaml", ".yml")) else ""), ""
+        return address[1] + (f":{unquote(address[4])}" if address[4] else ""), unquote(address[2] or address[3] or "")
+    is_file = text.endswith((".yaml", ".yml")) or is_gguf_name(text.partition(":")[0])
+    return (text if _NAME.fullmatch(text) and not is_file else ""), ""
 
 
 def is_repository(text: str) -> bool:
@@ -141,24 +155,26 @@ def located(source: str | Path, revision: str = "") -> Path | tuple[str, str]:
 
 
 def find(name: str, revision: str = "") -> OnHub:
-    """Ask the hub for a model, or the cache if ``HF_HUB_OFFLINE`` is set.
+    """Ask the hub for a model, or the cache if ``HF_HUB_OFFLINE`` is set. ``name`` may have a tag, as :func:`hub_name` gives it.
 
     Raises :class:`UnknownName`, :class:`Refused` if the hub does not allow the download, :class:`Unavailable`, and :class:`InvalidData`
     if the model has no weights that can be read or the hub's answer is not valid.
     """
     hub_cache.check_revision(revision)
+    name, _, tag = name.partition(":")
     with _errors(name, revision):
         from huggingface_hub import HfApi, constants, get_hf_file_metadata, hf_hub_url
 
         if constants.HF_HUB_OFFLINE:
-            return _in_cache(name, revision)
+            return _in_cache(name, revision, tag)
         info = HfApi().model_info(name, revision=revision or None)
         name = _checked(name, "name", info.id, _REPOSITORY)
         files = [sibling.rfilename for sibling in info.siblings or ()]
-        config = ADAPTER_CONFIG if ADAPTER_CONFIG in files else CONFIG
+        ggufs = [_checked(name, "file name", file, _GGUF_FILE) for file in _ggufs(name, files, tag)]
+        config = ggufs[0] if ggufs else ADAPTER_CONFIG if ADAPTER_CONFIG in files else CONFIG
         commit = info.sha or get_hf_file_metadata(hf_hub_url(name, config, revision=revision or None)).commit_hash
         commit = _checked(name, "commit", commit, hub_cache.COMMIT)
-        weights = tuple(_file(name, commit, file) for file in _weights(files))
+        weights = tuple(_file(name, commit, file) for file in ggufs or _weights(files))
     if not weights:
         others = [file for file in files if file.endswith((".bin", ".gguf", ".h5", ".msgpack", ".pt", ".pth"))]
         found = f"found {', '.join(others[:3])}" if others else "found no weights"
@@ -179,7 +195,13 @@ def find(name: str, revision: str = "") -> OnHub:
         weights=weights,
         description=tuple(file for file in files if file in needed or _NAMED_TEMPLATE.fullmatch(file)),
         ref=revision,
+        variants=frozenset(map(variant_of, model_files(files))),
     )
+
+
+def _ggufs(name: str, files: Sequence[str], tag: str) -> list[str]:
+    """Returns the parts of the GGUF file that a tag means. Without a tag, there are some only if the model has no other weights."""
+    return choose(name, files, tag or LATEST) if tag or (model_files(files) and not _weights(files)) else []
 
 
 def _weights(files: Sequence[str]) -> list[str]:
@@ -205,24 +227,29 @@ def _file(model: str, commit: str, name: str) -> File:
     return File(name=name, size_bytes=known.size or 0, etag=_checked(model, f"ETag for {name}", known.etag, _ETAG))
 
 
-def _in_cache(name: str, revision: str) -> OnHub:
+def _in_cache(name: str, revision: str, tag: str) -> OnHub:
     """Find a model in the local cache, without the hub. Raises :class:`Unavailable` and :class:`UnknownName`."""
     exact = _repository(name)
     # The hub ignores the letter case of names, and the cache has them as the hub spells them.
     folders = [exact, *(one for one in sorted(exact.parent.glob("*")) if one.name.lower() == exact.name.lower())]
-    cached = next(filter(hub_cache.name_of, folders), None)
-    folder = None if cached is None else hub_cache.snapshot(cached, revision)
-    files = [] if folder is None else sorted(path.name for path in folder.iterdir() if path.is_file())
-    if cached is None or folder is None or not _weights(files):
+    found = next(filter(hub_cache.name_of, folders), None)
+    folder = None if found is None else hub_cache.snapshot(found, revision)
+    files = (
+        []
+        if folder is None
+        else [path.relative_to(folder).as_posix() for path in sorted(folder.rglob("*")) if path.is_file()]
+    )
+    weights = _ggufs(f"the cache of {name}", files, tag) if files else []
+    if found is None or folder is None or not (weights := weights or _weights(files)):
         raise Unavailable(
             f"the cache {exact.parent} has no weights of {name}, and the variable HF_HUB_OFFLINE forbids a download: unset it, "
             "or give the folder of a downloaded model"
         )
     return OnHub(
-        name=hub_cache.name_of(cached),
+        name=hub_cache.name_of(found),
         revision=folder.name,
         licence=read_licence(folder),
-        weights=tuple(File(name=file, size_bytes=(folder / file).stat().st_size, etag="") for file in _weights(files)),
+        weights=tuple(File(name=file, size_bytes=(folder / file).stat().st_size, etag="") for file in weights),
         description=tuple(file for file in files if file in DESCRIPTION),
     )
 
@@ -257,18 +284,43 @@ def _snapshot(model: OnHub) -> Path:
     return _repository(model.name) / "snapshots" / model.revision
 
 
+def cached(model: OnHub, file: File) -> Path:
+    """Returns the path that a file has in the cache once it is complete."""
+    return _snapshot(model) / file.name
+
+
+def read_range(model: OnHub, file: File, first: int, count: int) -> bytes:
+    """Download ``count`` bytes of a Hub file from the offset ``first``, without the cache. Raises the errors of :func:`find`."""
+    from huggingface_hub import constants, hf_hub_url
+    from huggingface_hub.utils import build_hf_headers, get_session, hf_raise_for_status
+
+    url, data = hf_hub_url(model.name, file.name, revision=model.revision), bytearray()
+    headers = build_hf_headers() | {"Range": f"bytes={first}-{first + count - 1}", "Accept-Encoding": "identity"}
+    with (
+        _errors(model.name, model.revision),
+        get_session().stream("GET", url, headers=headers, timeout=constants.HF_HUB_DOWNLOAD_TIMEOUT) as response,
+    ):
+        hf_raise_for_status(response)
+        for chunk in response.iter_bytes() if response.status_code == HTTPStatus.PARTIAL_CONTENT or not first else ():
+            data += chunk
+            if len(data) >= count:
+                return bytes(data[:count])
+    raise Unavailable(f"{model.name}: the hub did not send a range of {file.name}: try again, or download the file")
+
+
 def _missing(model: OnHub) -> list[File]:
     """The files with weights that are not complete in the cache."""
-    return [file for file in model.weights if not (_snapshot(model) / file.name).is_file()]
+    return [file for file in model.weights if not cached(model, file).is_file()]
 
 
 def download(model: OnHub, progress: Progress | None = None) -> Path:
     """Download a Hub model into the cache, resuming partial files. Returns its folder. Raises as :func:`find`, also for a full disk."""
-    folder = describe(model)
+    folder = _snapshot(model) if model.is_gguf else describe(model)
     with _errors(model.name, model.revision):
         repository, missing = _repository(model.name), _missing(model)
         done = model.size_bytes - sum(file.size_bytes for file in missing)
         left = left_bytes(model)
+        repository.mkdir(parents=True, exist_ok=True)
         if left > (free := shutil.disk_usage(repository).free):
             raise Unavailable(
                 f"{repository} has {mb(free)} of free space, and {model.name} needs {mb(left)}. {_ELSEWHERE}"
@@ -302,7 +354,7 @@ def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
     if not blob.exists():
         blob.parent.mkdir(parents=True, exist_ok=True)
         _fetch_blob(model, file, blob, progress)
-    hub_cache.link(blob, _snapshot(model) / file.name)
+    hub_cache.link(blob, cached(model, file))
 
 
 def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], None]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from pathlib import Path
@@ -25,7 +25,6 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.runtime.tensors import widened
-from dcnr.session.release import Release
 from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
@@ -76,19 +75,17 @@ def read_definition(
     return _read_config(folder, context, context_most).network(name).definition
 
 
-def read_description(folder: Path, name: str) -> tuple[Definition, Release, bytes]:
-    """Read all that needs no weights: the graph, a release without weights that has the chat template, and ``tokenizer.json``."""
+def read_description(folder: Path, size_bytes: int) -> ModelDescription:
+    """Read all that needs no weights: the graph, the tokenizer and the chat template. ``size_bytes``: of the weight files."""
     config = _read_config(folder, None, CONTEXT)
-    network, tokenizer = config.network(""), read_tokenizer(folder, config.values, config.decoder.vocab)
-    release = Release(
-        name=name,
-        network=network.id,
-        network_name=network.definition.name,
-        weights={},
+    tokenizer = read_tokenizer(folder, config.values, config.decoder.vocab)
+    return ModelDescription(
+        definition=config.network("").definition,
+        size_bytes=size_bytes,
+        tokenizer=tokenizer.data,
         chat_template=read_template(folder),
         generation={**read_generation(folder, config.values), **tokenizer.generation},
     )
-    return network.definition, release, tokenizer.data
 
 
 def read_pretrained(
@@ -151,11 +148,27 @@ class _ParsedConfig:
     ignored: tuple[str, ...]
 
     def network(self, name: str) -> Network:
-        if name:
-            return analyse(build(self.decoder, name, self.context).definition())
-        made = analyse(build(self.decoder, self.family.model_type, self.context).definition())
-        name = f"{self.family.model_type.removesuffix('_text')}-{shown_size(made.parameter_count)}"
-        return analyse(replace(made.definition, name=name))
+        return network_of(self.family, self.decoder, self.context, name)
+
+
+def network_of(family: Family, decoder: DecoderSpec, context: int, name: str = "") -> Network:
+    """Builds and validates a model's graph. ``name`` defaults to family and size."""
+    if name:
+        return analyse(build(decoder, name, context).definition())
+    made = analyse(build(decoder, family.model_type, context).definition())
+    name = f"{family.model_type.removesuffix('_text')}-{shown_size(made.parameter_count)}"
+    return analyse(replace(made.definition, name=name))
+
+
+def chosen_context(fields: ConfigFields, context: int | None, context_most: int) -> int:
+    """Returns the row length of a model's sessions. Raises :class:`UsageError` if the model has fewer positions than ``context``."""
+    positions = fields.size("max_position_embeddings")
+    if context is not None and not 1 <= context <= positions:
+        raise UsageError(
+            f"context: found {context}, expected 1 to {positions} ({fields.name('max_position_embeddings')})",
+            argument="context",
+        )
+    return context or min(positions, context_most)
 
 
 def _read_config(folder: Path, context: int | None, context_most: int) -> _ParsedConfig:
@@ -167,12 +180,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     family = family_of(values)
     fields: ConfigFields = family.fields(values)
     decoder = family.read(fields)
-    if context is not None and not 1 <= context <= decoder.positions:
-        raise UsageError(
-            f"context: found {context}, expected 1 to {decoder.positions} ({fields.name('max_position_embeddings')})",
-            argument="context",
-        )
-    context = context or min(decoder.positions, context_most)
+    context = chosen_context(fields, context, context_most)
     window = check_common(values, fields.known, context)
     if window is not None and not decoder.learned_positions:
         decoder = replace(decoder, positions=min(decoder.positions, window))
@@ -197,24 +205,33 @@ def _is_tied(config: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
 
 def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
     """Raises :class:`InvalidData` unless the files have exactly the model's tensors, with the right shapes and supported dtypes."""
-    missing = [tensor.name for tensor in expected if tensor.name not in stored]
-    if missing:
-        raise InvalidData(f"{folder}: found no tensor {some(missing)}, expected all weights that {CONFIG} describes")
-    known = {tensor.name for tensor in expected} | {f"{HEAD}.weight"}
-    surplus = [name for name in stored if name not in known and not name.endswith(_BUFFERS)]
-    if surplus:
-        raise InvalidData(f"{folder}: found also {some(surplus)}, expected only weights that {CONFIG} describes")
+    known = {tensor.name for tensor in expected}
+    weights = (name for name in stored if name in known or not (name.endswith(_BUFFERS) or name == f"{HEAD}.weight"))
+    check_tensors(str(folder), CONFIG, network, expected, {name: stored[name].shape for name in weights})
     for tensor in expected:
-        actual, shape = stored[tensor.name], _shape(network, tensor)
-        if actual.shape != shape:
-            raise InvalidData(
-                f"{actual.path}: {tensor.name}: found shape {list(actual.shape)}, expected {list(shape)}, which follows from "
-                f"{CONFIG}"
-            )
+        actual = stored[tensor.name]
         if actual.dtype not in DTYPES:
             raise InvalidData(
                 f"{actual.path}: {tensor.name}: found dtype {actual.dtype}, expected {', '.join(DTYPES)}: quantized weights are "
                 "not supported"
+            )
+
+
+def check_tensors(
+    where: str, config: str, network: Network, expected: Sequence[TensorMap], shapes: Mapping[str, tuple[int, ...]]
+) -> None:
+    """Raises :class:`InvalidData` unless ``shapes`` are exactly those of the model's tensors. ``config`` names what describes the model."""
+    missing = [tensor.name for tensor in expected if tensor.name not in shapes]
+    if missing:
+        raise InvalidData(f"{where}: found no tensor {some(missing)}, expected all weights that {config} describes")
+    known = {tensor.name for tensor in expected}
+    surplus = [name for name in shapes if name not in known]
+    if surplus:
+        raise InvalidData(f"{where}: found also {some(surplus)}, expected only weights that {config} describes")
+    for tensor in expected:
+        if (actual := shapes[tensor.name]) != (shape := _shape(network, tensor)):
+            raise InvalidData(
+                f"{where}: {tensor.name}: found shape {list(actual)}, expected {list(shape)}, which follows from {config}"
             )
 
 

@@ -34,7 +34,7 @@ def imported_model_names(releases: Mapping[str, Release]) -> dict[str, str]:
             base = releases.get(release.base_id)
             first = None if base is None else imported.get(base.name)
         else:
-            first = release if origin.keys() & {"hub", "folder"} else imported.get(str(origin.get("base")))
+            first = release if origin.keys() & {"hub", "folder", "gguf"} else imported.get(str(origin.get("base")))
         # A model file with a name of its own may have been trained with `--init-from`.
         if first is not None and first.network_name == release.network_name:
             imported[release.name] = first

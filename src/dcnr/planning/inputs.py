@@ -12,12 +12,16 @@ from dcnr.client.fitting import BYTE_TOKENS, is_files
 from dcnr.client.numbering import with_limit
 from dcnr.client.ports import ReadOptions
 from dcnr.client.train_options import TrainOptions
-from dcnr.errors import Unavailable, UnknownName, Unreachable, UsageError
+from dcnr.errors import UnknownName, Unreachable, UsageError
+from dcnr.huggingface import hub
+from dcnr.huggingface.gguf_sources import GgufSource
+from dcnr.huggingface.importing import ModelDescription, read_description
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import load_analysed
 from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
+from dcnr.roles.model_sources import is_published, outside_network
 from dcnr.session.dataset import Manifest
 from dcnr.session.fit import fitted
 from dcnr.session.recipe import Recipe
@@ -51,25 +55,23 @@ class PlannedData:
 
 
 def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) -> PlannedModel:
-    """Finds a model file, a model or release of the network, or a model on the hub. ``offline``: there may be no network."""
-    from dcnr.huggingface.hub import hub_name
-
-    if Path(name).is_file():
+    """Finds a model file, a model or release of the network, a GGUF model, or a model on the hub. ``offline``: there may be no network."""
+    if Path(name).is_file() and not is_published(name):
         return PlannedModel(written=load_analysed(Path(name)))
-    on_hub = None if Path(name).suffix in (".yaml", ".yml") or not hub_name(name)[0] else hub_name(name)
     try:
         net = connect()
     except (Unreachable, UsageError):
-        if not offline or on_hub is None:
+        if not offline or not is_published(name):
             raise
-        return _from_hub(*on_hub)
+        net = None
+    if not isinstance(found := outside_network(name, net), str):
+        return _published(found)
+    assert net is not None
     try:
-        return PlannedModel(written=analyse(net.network(name)[1]))
+        return PlannedModel(written=analyse(net.network(found)[1]))
     except UnknownName:
-        if (known := net.named_release(name)) is None:
-            if on_hub is None:
-                raise
-            return _from_hub(*on_hub)
+        if (known := net.named_release(found)) is None:
+            raise
     release = known.release
     return PlannedModel(
         written=analyse(net.network(release.network)[1]),
@@ -79,19 +81,29 @@ def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) ->
     )
 
 
-def _from_hub(name: str, revision: str) -> PlannedModel:
-    from dcnr.huggingface import hub
-    from dcnr.huggingface.importing import read_description
+def _published(source: hub.OnHub | GgufSource) -> PlannedModel:
+    model: ModelDescription
+    if isinstance(source, GgufSource):
+        from dcnr.huggingface.gguf_import import read_gguf
 
-    try:
-        on_hub = hub.find(name, revision)
-    except (UnknownName, Unavailable) as error:
-        raise type(error)(f"there is no file, model or release {name!r}, and {error}") from error
-    if on_hub.is_adapter:
-        raise UsageError(f"{name} is an adapter: plan for its base model, or import it with `dcnr model import-hf`")
-    definition, release, tokenizer = read_description(hub.describe(on_hub), on_hub.name)
+        model = read_gguf(source)
+    elif source.is_adapter:
+        raise UsageError(
+            f"{source.name} is an adapter: plan for its base model, or import it with `dcnr model import-hf`"
+        )
+    else:
+        model = read_description(hub.describe(source), source.size_bytes)
+    written = analyse(model.definition)
+    release = Release(
+        name=source.name,
+        network=written.id,
+        network_name=written.definition.name,
+        weights={},
+        chat_template=model.chat_template,
+        generation=model.generation,
+    )
     return PlannedModel(
-        written=analyse(definition), release=release, weights_bytes=on_hub.size_bytes, stored=False, tokenizer=tokenizer
+        written=written, release=release, weights_bytes=model.size_bytes, stored=False, tokenizer=model.tokenizer
     )
 
 

@@ -19,16 +19,18 @@ if TYPE_CHECKING:
     from dcnr.client.ports import Progress
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
+    from dcnr.huggingface.gguf_import import GgufImport
 
 
 def pretrained(
     source: str | Path, *, context: int | None = None, revision: str = "", on_progress: Progress | None = None
-) -> Folder | AdapterFolder:
+) -> Folder | AdapterFolder | GgufImport:
     """``dcnr.pretrained``: a published model or LoRA adapter, of which ``net.add_release`` makes a release.
 
-    ``source``: a folder, or the name OWNER/NAME or the address of a model on the Hugging Face Hub. What the cache of ``huggingface_hub``
-    lacks is downloaded. ``context``: default row length of sessions; by default the model's positions, but at most 1,024. ``revision``: a
-    branch, tag or commit on the hub. ``on_progress`` is called with what is being done, the bytes that are done, and all bytes.
+    ``source``: a folder, or the name OWNER/NAME or the address of a model on the Hugging Face Hub; or a GGUF file, OWNER/REPO:Q4_K_M, or
+    the name of a model of the local Ollama. What the cache of ``huggingface_hub`` lacks is downloaded. ``context``: default row length of
+    sessions; by default the model's positions, but at most 1,024. ``revision``: a branch, tag or commit on the hub. ``on_progress`` is
+    called with what is being done, the bytes that are done, and all bytes.
 
     Raises :class:`~dcnr.errors.InvalidNetwork` for a model that is not supported, :class:`~dcnr.errors.InvalidData` for missing or
     damaged files, and :class:`~dcnr.errors.UnknownName`, :class:`~dcnr.errors.Refused` or :class:`~dcnr.errors.Unavailable` if the hub
@@ -36,9 +38,14 @@ def pretrained(
     """
     from dcnr.huggingface import hub, read_definition, read_pretrained
     from dcnr.huggingface.adapters import is_adapter, read_adapter
+    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.roles.model_sources import locate, resolved
 
-    where = hub.located(source, revision)
-    found = where if isinstance(where, Path) else hub.find(*where)
+    found = resolved(locate(source, revision))
+    if isinstance(found, GgufSource):
+        from dcnr.huggingface.gguf_import import read_gguf
+
+        return read_gguf(found, context=context).fetched(on_progress)
     if is_adapter(found, context):
         if isinstance(found, Path):
             return read_adapter(found)

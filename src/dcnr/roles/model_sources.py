@@ -1,0 +1,130 @@
+"""Resolves the name of a published model for all commands and for ``dcnr.pretrained``: on the disk, in Ollama, or on the hub."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.huggingface import hub
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
+from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.gguf_sources import GgufSource, in_ollama, is_gguf_file, ollama_manifest, on_disk, on_hub
+from dcnr.huggingface.gguf_variants import LATEST, is_gguf_name, model_files
+from dcnr.huggingface.small_files import file_in
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
+    from dcnr.session.release import ReleaseInfo
+
+Source = Path | hub.OnHub | GgufSource
+"""A folder or a model on the hub in the format of ``transformers`` or ``peft``, or a GGUF model."""
+_OLLAMA_FOLDERS = ("~/.ollama/models", "/usr/share/ollama/.ollama/models")
+"""Where Ollama keeps the models of a user on all systems, and those of its Linux service."""
+
+
+def locate(source: str | Path, revision: str = "", *, only_gguf: bool = False) -> Path | GgufSource | tuple[str, str]:
+    """Finds a model on this machine, or returns its name and revision on the hub. Raises :class:`UsageError` and :class:`UnknownName`."""
+    text, path = str(source), Path(os.path.expanduser(source))
+    if local := on_disk(path) if only_gguf and os.path.exists(path) else _local(text):
+        if revision:
+            raise UsageError(f"revision: found {revision!r}, but {source} is on the disk", argument="revision")
+        return local
+    if not hub.hub_name(text)[0] and (only_gguf or _means_gguf(text)):
+        raise _not_found(text)
+    where = hub.located(source, revision)
+    if only_gguf and isinstance(where, tuple) and ":" not in where[0]:
+        return f"{where[0]}:{LATEST}", where[1]
+    return where
+
+
+def resolved(where: Path | GgufSource | tuple[str, str]) -> Source:
+    """Asks the hub about a model that :func:`locate` did not find on this machine. Raises as :func:`dcnr.huggingface.hub.find`."""
+    return _on_hub(*where) if isinstance(where, tuple) else where
+
+
+def outside_network(target: str, net: Client | None) -> str | hub.OnHub | GgufSource:
+    """Returns the model that a command's argument means, or the name under which it is to be looked up on the network.
+
+    A GGUF file comes first, then the network, a folder with GGUF files, Ollama and the hub.
+    """
+    name, revision = hub.hub_name(target)
+    if not (is_published(target) or _means_gguf(target)):
+        return target
+    if net is not None and not revision and not os.path.isfile(target) and _knows(net, name or target):
+        known = exact_release(net, name or target)
+        # A name in Ollama may mean another file by now.
+        if known is None or "ollama" not in known.release.origin or not _manifest(target):
+            return name or target
+    try:
+        if local := _local(target):
+            return local
+        if not name:
+            raise _not_found(target)
+        return _on_hub(name, revision)
+    except (UnknownName, Unavailable) as error:
+        raise type(error)(f"there is no file, model or release {name or target!r}, and {error}") from error
+
+
+def is_published(text: str) -> bool:
+    """Whether a command's argument can mean a GGUF model or a model on the hub, and is no model file."""
+    return _is_gguf_path(text) or (not os.path.isfile(text) and bool(hub.hub_name(text)[0] or _manifest(text)))
+
+
+def _is_gguf_path(text: str) -> bool:
+    """Whether the text is the path of a GGUF file, or of a folder that has some and no model of another format."""
+    path = Path(os.path.expanduser(text))
+    with suppress(OSError):
+        if text and path.is_dir() and model_files(os.listdir(path)):
+            return not any(file_in(path, config).exists() for config in (CONFIG, ADAPTER_CONFIG))
+    return is_gguf_file(path)
+
+
+def exact_release(net: Client, name: str) -> ReleaseInfo | None:
+    """Returns the release with this name, and not one whose id begins with it."""
+    known = net.named_release(name)
+    return known if known is not None and known.release.name == name else None
+
+
+def _local(text: str) -> GgufSource | None:
+    if _is_gguf_path(text):
+        return on_disk(Path(os.path.expanduser(text)))
+    manifest = _manifest(text)
+    return None if manifest is None else in_ollama(manifest)
+
+
+def _on_hub(name: str, revision: str) -> hub.OnHub | GgufSource:
+    found = hub.find(name, revision)
+    return on_hub(found) if found.is_gguf else found
+
+
+def _knows(net: Client, name: str) -> bool:
+    if any(name in (session.name, session.network_name) for session in net.sessions()):
+        return True
+    return any(name == known.name for known in net.networks()) or exact_release(net, name) is not None
+
+
+def _means_gguf(text: str) -> bool:
+    """Whether a text that is neither a path nor ``SESSION@STEP`` has the extension of GGUF, or a tag."""
+    return not os.path.exists(text) and "@" not in text and (is_gguf_name(text) or ":" in text.rpartition("/")[2])
+
+
+def _ollama_folders() -> list[str]:
+    return [own] if (own := os.environ.get("OLLAMA_MODELS", "").strip("\"' ")) else list(_OLLAMA_FOLDERS)
+
+
+def _manifest(name: str) -> Path | None:
+    if ("/" in name and ":" not in name) or os.path.exists(name):  # OWNER/NAME without a tag means the hub.
+        return None
+    return ollama_manifest(name, (Path(os.path.expanduser(folder)) for folder in _ollama_folders()))
+
+
+def _not_found(text: str) -> UsageError | UnknownName:
+    if is_gguf_name(text) or text.startswith((".", "/", "~")):
+        return UsageError(f"file not found: {text}")
+    return UnknownName(
+        f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: run `ollama pull {text}`, or set "
+        "the variable OLLAMA_MODELS to the folder of its models"
+    )

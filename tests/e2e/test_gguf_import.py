@@ -1,0 +1,89 @@
+"""The commands take the names of GGUF models, on a network of real processes."""
+
+import json
+import os
+import shutil
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.runtime.supervisor import LocalNetwork
+from tests import hub_server
+from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("gguf")
+    with LocalNetwork(folder / "network", 1) as local, dcnr.connect(local.address) as net:
+        yield net, folder, exported(folder / "files")
+
+
+def command(net, *arguments, fails=False, typed=None):
+    done = CliRunner().invoke(app, list(map(str, arguments)), typed, {"DCNR_NETWORK": net.address})
+    assert bool(done.exit_code) == fails, done.output
+    return " ".join(f"{done.output} {done.exception}".split()) if fails else done.stdout.strip()
+
+
+def changed(file, target, value):
+    return rewritten(file, target, {}, {"output_norm.weight": np.full(64, value)})
+
+
+def test_a_file_is_imported_once_and_a_changed_one_again(network, tmp_path):
+    net, _, file = network
+    tiny = changed(file, tmp_path / "tiny.gguf", 2)
+    first = json.loads(command(net, "model", "import-gguf", tiny, "--json"))
+    assert (first["name"], first["model_name"], first["origin"]["file"]) == ("tiny", "tiny", "tiny.gguf")
+    assert "from tiny, GGUF Q8_0, file tiny.gguf" in " ".join(command(net, "model", "show", "tiny").split())
+    assert command(net, "model", "import-hf", shutil.copy(tiny, tmp_path / "copy")) == "tiny"
+    before = tiny.stat()
+    os.utime(changed(file, tiny, 3), ns=(before.st_atime_ns, before.st_mtime_ns))
+    second = command(net, "model", "import-gguf", tiny)
+    assert second.startswith("tiny-")
+    assert command(net, "model", "import-gguf", tiny) == second
+    assert "another release" in command(net, "model", "import-gguf", tiny, "--name", "tiny", fails=True)
+    assert set(net.weights(second).read("final_norm")["final_norm.weight"]) == {3}
+
+
+@pytest.mark.trial
+def test_a_name_of_ollama_follows_its_file(network, tmp_path, monkeypatch):
+    net, _, file = network
+    monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))
+    for value, count in ((4, 1), (4, 1), (5, 2)):
+        add_to_ollama(tmp_path, "registry.ollama.ai/library/small/1b", changed(file, tmp_path / "a.gguf", value))
+        command(net, "generate", "small:1b", "Hello", "--max-tokens", 1)
+        assert sum("ollama" in info.release.origin for info in net.releases()) == count
+
+
+def test_nothing_of_a_bad_file_is_stored(network, tmp_path):
+    net, folder, file = network
+
+    def stored():
+        return net.networks(), net.releases(), set(folder.rglob("*.safetensors"))
+
+    before = stored()
+    assert "found NaN" in command(net, "model", "import-gguf", changed(file, tmp_path / "a.gguf", np.nan), fails=True)
+    (tmp_path / "download").write_text("<html>")
+    assert "a web page" in command(net, "model", "import-gguf", tmp_path / "download", fails=True)
+    assert stored() == before
+
+
+@pytest.mark.trial
+def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, monkeypatch):
+    net, _, file = network
+    name, data = "somebody/tiny:q8_0", tmp_path / "chats.jsonl"
+    data.write_text("".join(json.dumps({"prompt": f"{n}?", "completion": "yes"}) + "\n" for n in range(16)))
+    with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
+        hub.models["somebody/tiny"] = {"tiny-Q8_0.gguf": file.read_bytes()}
+        assert json.loads(command(net, "plan", name, "--lora", "--data", data, "--json"))
+        assert "needs --yes" in command(net, "chat", name, fails=True)
+        assert all(part for _, part in hub.downloads)
+        command(net, "train", f"hf.co/{name}", "--lora", "--data", data, "--steps", 1, "--yes")
+    assert net.sessions()[-1].step == 1
+    command(net, "chat", "somebody/tiny:Q8_0", "--max-tokens", 2, typed="Hello\n")
+    command(net, "chat", file, "--max-tokens", 2, typed="Hello\n")
+    assert [info.release.name for info in net.releases() if info.used_by] == ["somebody/tiny:Q8_0"]
+    assert net.releases()[-1].used_by

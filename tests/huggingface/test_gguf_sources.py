@@ -1,0 +1,232 @@
+"""The names of GGUF models: files, split files, the hub and Ollama."""
+
+import hashlib
+import importlib.util
+import shutil
+
+import numpy as np
+import pytest
+from huggingface_hub import constants
+
+import dcnr
+from dcnr.errors import InvalidData, InvalidNetwork, UnknownName, UsageError
+from dcnr.huggingface import gguf_reader
+from dcnr.huggingface.gguf_variants import choose
+from dcnr.planning.inputs import planned_model
+from dcnr.roles import model_sources
+from tests import hub_server, llama_cpp
+from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten, split
+
+REPO = "somebody/Tiny-GGUF"
+
+
+@pytest.fixture(scope="module")
+def file(tmp_path_factory):
+    return exported(tmp_path_factory.mktemp("file"), rope_scaling={"rope_type": "llama3", "factor": 8.0})
+
+
+@pytest.fixture(autouse=True)
+def ollama_models(tmp_path, monkeypatch):
+    monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path / "ollama"))
+    return tmp_path / "ollama"
+
+
+@pytest.fixture
+def hub(file, tmp_path, monkeypatch):
+    monkeypatch.setattr(gguf_reader, "_READ_AHEAD_BYTES", 8192)
+    with hub_server.running(tmp_path / "cache", monkeypatch) as running:
+        running.models[REPO] = {"Tiny-Q4_K_M.gguf": file.read_bytes(), "Tiny-F16.gguf": b"other", "config.json": b"{}"}
+        yield running
+
+
+def same(model, file):
+    return list(model.weights()) == list(dcnr.pretrained(file).weights())
+
+
+def only_headers(hub):
+    """Whether a few small ranges are all that was downloaded."""
+    return 0 < len(hub.downloads) < 10 and all(part and not part.endswith("-") for _, part in hub.downloads)
+
+
+def no_network():
+    raise UsageError("no network")
+
+
+FILES = [
+    *("mmproj-F16.gguf", "imatrix_unsloth.gguf", "README.md", "m-BF16.gguf", "m-F16.gguf", "m.q4_k_m.gguf"),
+    *("m-Q4_0_4_4.gguf", "m-Q4_0.gguf", "m-UD-Q4_K_XL.gguf", "m-IQ4_XS-imat.gguf", "m-Q2_K.gguf", "m-Q2_K_L.gguf"),
+    *("Q8_0/m-Q8_0-00002-of-00002.gguf", "Q8_0/m-Q8_0-00001-of-00002.gguf", "m-Q6_K-00001-of-00002.gguf"),
+]
+
+
+@pytest.mark.parametrize(
+    ("tag", "expected"),
+    [
+        ("latest", ["m.q4_k_m.gguf"]),
+        ("Q4_K_M", ["m.q4_k_m.gguf"]),
+        ("f16", ["m-F16.gguf"]),
+        ("Q4_0", ["m-Q4_0.gguf"]),
+        ("Q2_K", ["m-Q2_K.gguf"]),
+        ("Q4_K_XL", ["m-UD-Q4_K_XL.gguf"]),
+        ("ud-q4_k_xl", ["m-UD-Q4_K_XL.gguf"]),
+        ("IQ4_XS", ["m-IQ4_XS-imat.gguf"]),
+        ("M-bf16.gguf", ["m-BF16.gguf"]),
+        ("q8_0", ["Q8_0/m-Q8_0-00001-of-00002.gguf", "Q8_0/m-Q8_0-00002-of-00002.gguf"]),
+    ],
+)
+def test_a_tag_chooses_the_file(tag, expected):
+    assert choose(REPO, FILES, tag) == expected
+
+
+def test_a_tag_without_a_complete_file_is_refused():
+    assert choose(REPO, ["mmproj.gguf", "long-name.gguf"]) == ["long-name.gguf"]
+    with pytest.raises(UnknownName, match="no GGUF file Q4_K, but these variants: BF16, F16, IQ4_XS, Q2_K, "):
+        choose(REPO, FILES, "Q4_K")
+    with pytest.raises(InvalidData, match=r"found no m-Q6_K-00002-of-00002\.gguf"):
+        choose(REPO, FILES, "Q6_K")
+
+
+def test_any_part_of_a_split_file_or_its_folder_is_the_whole_model(file, tmp_path):
+    parts = split(file, tmp_path / "parts", "tiny")
+    for source in (*parts, tmp_path / "parts"):
+        model = dcnr.pretrained(str(source))
+        assert same(model, file)
+        assert (model.origin["gguf"], model.origin["file"]) == ("tiny", "tiny-00001-of-00003.gguf")
+    with pytest.raises(InvalidData, match=r"split\.count 3, expected 0 and 1"):
+        dcnr.pretrained(shutil.copy(parts[0], tmp_path / "renamed.gguf"))
+    shutil.copy(parts[2], parts[1])
+    with pytest.raises(InvalidData, match=r"found split\.no 2"):
+        dcnr.pretrained(parts[0])
+    parts[1].unlink()
+    with pytest.raises(InvalidData, match=r"file not found: .*tiny-00002-of-00003\.gguf"):
+        dcnr.pretrained(parts[0])
+
+
+@pytest.mark.parametrize("name", ["tiny.gguf", "models/tiny.gguf", "./a/b/tiny.GGUF"])
+def test_a_missing_file_is_not_looked_up_on_the_hub(name, hub):
+    with pytest.raises(UsageError, match=f"file not found: {name}"):
+        dcnr.pretrained(name)
+
+
+def test_the_missing_package_is_named(file, monkeypatch):
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
+    with pytest.raises(UsageError, match=r"pip install 'dcnr\[gguf\]'"):
+        dcnr.pretrained(file)
+
+
+# --- the hub -----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        REPO,
+        f"{REPO}:q4_k_m",
+        f"hf.co/{REPO}:Q4_K_M",
+        f"https://huggingface.co/{REPO}/blob/main/Tiny-Q4_K_M.gguf",
+        f"https://huggingface.co/{REPO}/resolve/main/Tiny-Q4_K_M.gguf?download=true",
+    ],
+)
+def test_a_model_of_the_hub_is_downloaded_once(name, hub, file, monkeypatch):
+    model = dcnr.pretrained(name)
+    assert same(model, file)
+    assert model.origin == {
+        "gguf": f"{REPO}:Q4_K_M",
+        "hub": REPO,
+        "revision": hub_server.COMMIT,
+        "file": "Tiny-Q4_K_M.gguf",
+        "quantization": "Q8_0",
+        "digest": hashlib.sha256(file.read_bytes()).hexdigest(),
+    }
+    assert [download for download in hub.downloads if not download[1]] == [("Tiny-Q4_K_M.gguf", "")]
+    hub.downloads.clear()
+    assert dcnr.pretrained(name).origin == model.origin
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    assert dcnr.pretrained(name).origin == model.origin
+    assert not hub.downloads
+
+
+def test_a_split_file_in_a_subfolder_of_the_hub(hub, file, tmp_path):
+    parts = split(file, tmp_path / "parts", "Tiny-Q8_0")
+    hub.models[REPO] |= {f"Q8_0/{part.name}": part.read_bytes() for part in parts}
+    model = dcnr.pretrained(f"{REPO}:Q8_0")
+    assert same(model, file)
+    assert model.origin["digest"] == dcnr.pretrained(parts[0]).origin["digest"]
+
+
+def test_safetensors_come_first_unless_gguf_is_asked_for(hub):
+    hub.models[REPO]["model.safetensors"] = b"weights"
+    assert not model_sources.resolved(model_sources.locate(REPO)).is_gguf
+    assert model_sources.resolved(model_sources.locate(REPO, only_gguf=True)).name == f"{REPO}:Q4_K_M"
+
+
+@pytest.mark.parametrize(
+    ("metadata", "tensors", "message"),
+    [
+        ({}, {"output.weight": (np.zeros((448, 84), "u1"), "Q2_K")}, f"type Q2_K, .*: fetch {REPO}:Q4_K_M instead"),
+        ({"general.architecture": "mamba"}, {}, 'found "mamba"'),
+        ({"tokenizer.ggml.pre": "chameleon"}, {}, "pre-tokenizer 'chameleon'"),
+    ],
+)
+def test_what_is_not_supported_is_refused_before_its_download(metadata, tensors, message, hub, file, tmp_path):
+    hub.models[REPO]["Tiny-Q2_K.gguf"] = rewritten(file, tmp_path / "a.gguf", metadata, tensors).read_bytes()
+    with pytest.raises((InvalidData, InvalidNetwork), match=f"^{REPO}/Tiny-Q2_K.gguf: .*{message}"):
+        dcnr.pretrained(f"{REPO}:Q2_K")
+    assert only_headers(hub)
+    assert not (tmp_path / "cache").exists() or not list((tmp_path / "cache").glob("models--*"))
+
+
+def test_a_file_name_of_the_hub_cannot_leave_the_cache(hub, file):
+    hub.models[REPO] = {"../../../Tiny-Q4_K_M.gguf": file.read_bytes()}
+    with pytest.raises(InvalidData, match="the hub sent an invalid file name"):
+        dcnr.pretrained(REPO)
+
+
+def test_a_plan_downloads_no_weights(hub, file):
+    planned = planned_model(f"{REPO}:Q4_K_M", no_network, offline=True)
+    assert only_headers(hub)
+    assert planned.written.gguf
+    assert 0.9 < planned.weights_bytes / file.stat().st_size < 1
+    assert planned_model(str(file), no_network, offline=True).written.id == planned.written.id
+
+
+# --- Ollama ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("stored", "given", "name"),
+    [
+        ("registry.ollama.ai/library/tiny/latest", "tiny", "tiny:latest"),
+        ("registry.ollama.ai/library/tiny3.2/1b-q4_K_M", "Tiny3.2:1b-q4_k_m", "tiny3.2:1b-q4_K_M"),
+        ("registry.ollama.ai/somebody/tiny/latest", "somebody/tiny:latest", "somebody/tiny:latest"),
+        (f"hf.co/{REPO}/Q4_K_M", f"hf.co/{REPO}:Q4_K_M", f"hf.co/{REPO}:Q4_K_M"),
+    ],
+)
+def test_a_model_of_ollama_is_found_by_its_name(stored, given, name, file, ollama_models, hub):
+    add_to_ollama(ollama_models, stored, file, "template")
+    model = dcnr.pretrained(given)
+    assert same(model, file)
+    assert (model.origin["gguf"], model.origin["ollama"], model.remarks, hub.downloads) == (name, name, (), [])
+
+
+def test_what_ollama_lacks_or_adds_is_named(file, ollama_models):
+    with pytest.raises(UnknownName, match=f"Ollama has no model tiny:1b .* in {ollama_models}: run `ollama pull"):
+        dcnr.pretrained("tiny:1b")
+    manifest = add_to_ollama(ollama_models, "registry.ollama.ai/library/tiny/1b", file, "adapter")
+    with pytest.raises(InvalidData, match="found a LoRA adapter"):
+        dcnr.pretrained("tiny:1b")
+    for text in ('{"layers": null}', '{"layers": [1, {"mediaType": "model", "digest": "../../a"}]}'):
+        manifest.write_text(text)
+        with pytest.raises(InvalidData, match="found no GGUF file"):
+            dcnr.pretrained("tiny:1b")
+
+
+def test_a_model_that_the_real_ollama_has_stored_is_found_in_the_home_folder(file, tmp_path, monkeypatch):
+    (tmp_path / "Modelfile").write_text(f'FROM "{file}"\nSYSTEM Be brief.\n')
+    with llama_cpp.ollama(tmp_path) as server:
+        server.create("tiny:v1", tmp_path / "Modelfile")
+    monkeypatch.delenv("OLLAMA_MODELS")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    model = dcnr.pretrained("tiny:v1")
+    assert same(model, file)
+    assert "not the system prompt" in model.remarks[0]
