@@ -55,7 +55,7 @@ class Process:
 
     # --- decoder ---
 
-    def step(self, rows, logits_rows=None, entering=()):
+    def step(self, rows, logits_rows=None, entering=(), adapters=None):
         self.steps.append(len(rows))
         self.now += len(rows) / self.rows_per_s
         return (np.zeros((len(rows if self.leaving else logits_rows or ()), VOCABULARY), np.float32),)
@@ -121,7 +121,7 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
     signs = []
 
     class Slow(Process):
-        def step(self, rows, logits_rows=None, entering=()):
+        def step(self, rows, logits_rows=None, entering=(), adapters=None):
             if self.inbox == [] and len(rows) > 1:
                 for _ in range(50):
                     self.now += LIMITS.response_keepalive_s

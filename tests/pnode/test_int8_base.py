@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 from dataclasses import replace
 from functools import cache
@@ -36,8 +37,10 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.int8_memory import WORKER_BYTES, packed_bytes
+from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.tensor_types import with_tensor_types
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
 from dcnr.pnode import tasks
@@ -63,12 +66,16 @@ SHAPES = {
 class Model:
     """The messages with which a PNode is asked to train, evaluate and serve a model on sequences of 1,024 tokens."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, tensor_type: str = "") -> None:
         config = dict(zip(FIELDS.split(), SHAPES[name], strict=True))
         with TemporaryDirectory() as folder:
             more = {"tie_word_embeddings": True, "max_position_embeddings": 8192}
             Path(folder, "config.json").write_text(json.dumps(config | more))
             written = analyse(read_definition(Path(folder), context=1024))
+        if tensor_type:
+            matrices = {v: itertools.chain(*matrices_of(info)) for v, info in written.vnodes.items() if info.parameters}
+            types = {vnode: dict.fromkeys(names, tensor_type) for vnode, names in matrices.items()}
+            written = analyse(with_tensor_types(written.definition, types))
         network = self.network = rewritten(written, (*TRAINING, *RECIPE.rewrites))
         record = replace(RECORD, network=written.id, recipe=RECIPE, rewrites=network.rewrites).to_bytes()
         definition = canonical_json(written.definition)
@@ -102,7 +109,7 @@ class Model:
             rewrites=("tied_head",),
             session=SESSION,
             states=frozen,
-            precision="int8",
+            precision="gguf" if tensor_type else "int8",
             time_to_live_s=600.0,
             context=8192,
         )

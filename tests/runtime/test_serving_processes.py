@@ -209,7 +209,7 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
 
     async with aclosing(servings.ask(ask, to_proto(ask).SerializeToString())) as parts:
         await anext(parts)
-        servings._running["one"].process.kill()
+        servings._running["one"].process.child.kill()
         with pytest.raises(Unavailable, match="has ended"):
             [part async for part in parts]
     assert "ended with code -9" in (await served.until("failed")).reason
@@ -233,12 +233,12 @@ async def test_a_process_that_hangs_is_ended_although_nobody_asks_it(home, start
     effect = Serve(model=model_of(store), peer=PeerId("o"), cache_bytes=8 << 20)
     serving = asyncio.create_task(servings.serve(effect, store, Links(), served.post))
     await served.until("ready")
-    one = servings._running["one"]
+    one = servings._running["one"].process
     await asyncio.to_thread(until, lambda: "step" in one.watchdog._finished)  # An idle process answers keepalives.
-    one.process.send_signal(signal.SIGSTOP)
+    one.child.send_signal(signal.SIGSTOP)
     await asyncio.wait_for(serving, 60)
     assert (served.states[-1].state, served.states[-1].reason) == ("failed", f"{HUNG}: it used no CPU time for 2 s")
-    assert one.process.returncode == -signal.SIGKILL
+    assert one.child.returncode == -signal.SIGKILL
 
 
 async def test_weights_are_read_with_the_newest_token(home, start):

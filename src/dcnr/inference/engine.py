@@ -21,6 +21,7 @@ Outputs = list[tuple[int, Answered]]
 class _Request:
     id: int
     ask: Ask
+    replica: int
     resample: int
     matcher: GrammarMatcher | None
     has_output: bool = False
@@ -55,19 +56,22 @@ class Engine:
         """Whether a step can be scheduled: there are requests, and no step is in flight."""
         return bool(self.requests) and self._in_flight is None
 
-    def add_request(self, id: int, ask: Ask, resample: int = 0, matcher: GrammarMatcher | None = None) -> bool:
+    def add_request(
+        self, id: int, ask: Ask, resample: int = 0, matcher: GrammarMatcher | None = None, replica: int = 0
+    ) -> bool:
         """Queues a request that :func:`~dcnr.inference.validation.check` has accepted. Returns false if it needs no computation.
 
         ``resample``: for an audit, the output is only this many last tokens of the prompt, each sampled again after those before it.
-        ``matcher``: for a request with a grammar, and only then.
+        ``matcher``: for a request with a grammar, and only then. ``replica``: as in :attr:`Batch.replicas`.
         """
         assert (matcher is not None) == bool(ask.constraint and ask.constraint.grammar)
         max_len = len(ask.prompt) - ask.given + ask.max_tokens
         logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
         if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
-        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=ask.cache_salt)
-        self.requests[seq] = _Request(id=id, ask=ask, resample=resample, matcher=matcher)
+        salt = f"{replica} {ask.cache_salt}"  # Keys and values depend on the adapter.
+        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=salt)
+        self.requests[seq] = _Request(id=id, ask=ask, replica=replica, resample=resample, matcher=matcher)
         return True
 
     def abort_request(self, id: int) -> None:
@@ -89,12 +93,14 @@ class Engine:
         """Returns the batch of the next step. The engine must be :attr:`ready`."""
         scheduled = self._in_flight = self.scheduler.schedule(max_prefill_tokens)
         assert scheduled is not None
+        running = ((slot.number, self.requests[seq].replica) for seq, slot in self.scheduler.running.items())
         return Batch(
             frees=scheduled.frees,
             copies=scheduled.copies,
             rows=scheduled.rows,
             wanted=[row.row for row in scheduled.logits],
             queries=[self._query(row) for row in scheduled.logits],
+            replicas={slot: replica for slot, replica in running if replica},
         )
 
     def _query(self, row: LogitsRow) -> TokenQuery:

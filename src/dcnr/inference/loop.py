@@ -2,6 +2,9 @@
 
 If a model is split into pipeline stages, the first stage schedules and the last one samples. There is then one engine per stage, each with
 its own requests and at most one step in flight, so that all stages compute at the same time.
+
+Replicas with the same GGUF base share a process, and so its engine. The PNode adds and removes them by number. In any other process, the
+only replica has the number 0.
 """
 
 from __future__ import annotations
@@ -10,19 +13,23 @@ import json
 import math
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from queue import Empty
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
+from dcnr.ids import sha256_of
+from dcnr.inference.adapters import ServedAdapter
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
-from dcnr.inference.model_runner import Batch, ModelRunner
+from dcnr.inference.model_runner import Batch, ModelRunner, stored_adapter
 from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
 from dcnr.model.kv_cache_support import KV_SLOTS
 from dcnr.protocol.inference import LENGTH, Answered, Ask
@@ -37,7 +44,7 @@ _LOAD_REPORT_S = 0.25
 _SMOOTHING = 0.1
 """Weight of the newest step in the moving average of the decode speed."""
 _COMPILER_THREADS = 4
-"""Threads that compile grammars, which llguidance does without the GIL, while the main loop goes on decoding."""
+"""Threads that compile grammars, which llguidance does without the GIL, and read adapters, while the main loop goes on decoding."""
 
 
 class Codec(NamedTuple):
@@ -47,6 +54,15 @@ class Codec(NamedTuple):
     encode: Callable[[Answered], bytes]
     vocabulary: Callable[[bytes, int], Vocabulary]
     """Loads the given number of first tokens from a ``tokenizer.json``."""
+
+
+@dataclass(slots=True)
+class _Replica:
+    serving: str | None
+    """The id by which requests name the replica; ``None`` = it gets all."""
+    vocabulary: Future[Vocabulary] = field(default_factory=Future)
+    load: tuple[int, int] = 0, 0
+    """The numbers of running and waiting requests that the PNode knows."""
 
 
 def _ready_state(runner: ModelRunner) -> dict[str, Any]:
@@ -104,9 +120,14 @@ class EngineLoop:
         """Batches that later stages are computing, with their start times, by the index of their engine."""
         self._decode_per_s = self._prefill_per_s = 0.0 if runner.stages > 1 else self._measure_decode()
         """Tokens per second: of one decoding sequence, and of prefill, which is faster."""
-        self._load, self._load_reported_at = (0, 0), 0.0
+        self._load_reported_at = 0.0
+        self._replicas = {0: _Replica(None)} if runner.shared_base is None else {}
+        self._joining: dict[int, tuple[dict[str, Any], Future[ServedAdapter]]] = {}
+        """The replicas whose adapters are being read, with their settings."""
         self._sent_at: dict[int, float] = {}
         """Per open request, the monotonic time of its arrival or its newest output, after which silence calls for a keepalive."""
+        self._replica_of: dict[int, int] = {}
+        """Per open request, the number of its replica."""
         self._unsent: dict[int, list[Answered]] = {}
         """Per request that has had a token, the chunks that wait for the end of its ``stream_interval_s``."""
         self._progress_at = time.monotonic()
@@ -114,14 +135,14 @@ class EngineLoop:
         self._audits: set[int] = set()
         """Ids of the open requests that are audits: they sample the tokens of another PNode's response again, for comparison."""
         self._compiler = ThreadPoolExecutor(_COMPILER_THREADS, "grammars")
-        self._vocabulary: Future[Vocabulary] = Future()
+        self._vocabularies = WeakValueDictionary[tuple[str, int], Future[Vocabulary]]()
+        """The replicas' vocabularies, by the hash of the tokenizer and their size."""
         self._grammars = GrammarCache(self._compiler, LIMITS.parser_least_bytes + parser_bytes)
         self._compiling: dict[int, tuple[Ask, int, Future[Grammar]]] = {}
         """The requests that wait for their grammars, each with the number of tokens that it resamples."""
 
     def run(self) -> None:
-        sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
-        self._pipes.report(_ready_state(self._runner) | sizes | {"tokens_per_s": self._decode_per_s})
+        self._report_ready(0)
         stopped = threading.Event()
         threading.Thread(target=self._keep_alive, args=(stopped,), name="keepalives", daemon=True).start()
         try:
@@ -160,12 +181,16 @@ class EngineLoop:
             index, sampled = unpack_sampled(data)
             self._record_speed(*self._in_flight.pop(index))
             self._send(self._engines[index].postprocess(sampled))
+        elif kind == frames.STATE:
+            self._read_replica(id, json.loads(data))
+        elif kind == frames.COMPILED and id in self._joining:
+            self._add_replica(id, *self._joining.pop(id))
+        elif kind == frames.END and (id in self._runner.vocabularies or id in self._joining):
+            self._remove_replica(id)
         elif kind == frames.END:
-            for engine in self._engines:
-                engine.abort_request(id)
-            self._forget(id)
+            self._abort(id)
         elif kind == frames.TOKENIZER:
-            self._vocabulary = self._compiler.submit(self._codec.vocabulary, data, self._runner.vocabulary)
+            self._load_vocabulary(id, data)
         elif kind == frames.COMPILED:
             self._grammars.limit_memory()
             if id in self._compiling:  # Otherwise it was aborted.
@@ -182,24 +207,37 @@ class EngineLoop:
             self._accept(id, self._codec.decode(data), 0)
 
     def _accept(self, id: int, ask: Ask, resample: int) -> None:
-        self._sent_at[id] = time.monotonic()
+        replica = next((number for number, each in self._replicas.items() if each.serving in (None, ask.serving)), None)
+        if replica is None:  # It has failed, for which the PNode ends its requests.
+            self._forget(id)
+            return
+        self._sent_at[id], self._replica_of[id] = time.monotonic(), replica
         if text := ask.constraint and ask.constraint.grammar:
-            grammar = self._grammars.get(text, partial(self._compile, text))
+            vocabulary = self._replicas[replica].vocabulary
+            grammar = self._grammars.get((vocabulary, text), partial(self._compile, vocabulary, text))
             self._compiling[id] = ask, resample, grammar
-            grammar.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
+            self._wake_after(grammar, id)
         else:
             self._add(id, ask, resample, None)
 
-    def _compile(self, text: str) -> Grammar:
+    def _wake_after(self, work: Future[Any], id: int) -> None:
+        work.add_done_callback(lambda _: self._pipes.inbox.put((frames.COMPILED, id, b"")))
+
+    def _compile(self, vocabulary: Future[Vocabulary], text: str) -> Grammar:
         # On a slow machine, or with a large model, a mask may take as long as a decode step.
         mask_cpu_s = max(LIMITS.mask_cpu_s, 1 / (self._decode_per_s or math.inf))
-        return Grammar(self._vocabulary.result(), text, mask_cpu_s)
+        return Grammar(vocabulary.result(), text, mask_cpu_s)
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
         engine = min(self._engines, key=lambda engine: len(engine.requests))
-        if not engine.add_request(id, ask, resample, matcher):
+        if not engine.add_request(id, ask, resample, matcher, self._replica_of[id]):
             self._send([(id, Answered(finish=LENGTH))])
             self._pipes.out.flush()
+
+    def _abort(self, id: int) -> None:
+        for engine in self._engines:
+            engine.abort_request(id)
+        self._forget(id)
 
     def _refuse(self, id: int, reason: str) -> None:
         self._pipes.send(frames.END, id, reason.encode(), flush=True)
@@ -211,6 +249,8 @@ class EngineLoop:
         if runner.stages == 1:
             batch, outputs = engine.step(runner, max_prefill_tokens)
             self._record_speed(batch, started_at)
+            while runner.failures:
+                self._remove_replica(*runner.failures.popitem())
             self._send(outputs)
         else:  # The step is post-processed when the last stage sends the sampled tokens.
             batch = engine.schedule(max_prefill_tokens)
@@ -250,8 +290,45 @@ class EngineLoop:
     def _forget(self, id: int) -> None:
         self._unsent.pop(id, None)
         self._sent_at.pop(id, None)
+        self._replica_of.pop(id, None)
         self._audits.discard(id)
         self._compiling.pop(id, None)
+
+    # --- replicas ----------------------------------------------------------------------------------------------
+
+    def _read_replica(self, number: int, settings: dict[str, Any]) -> None:
+        assert self._runner.shared_base is not None
+        adapter = self._compiler.submit(stored_adapter, self._runner.shared_base, settings)
+        self._joining[number] = settings, adapter
+        self._wake_after(adapter, number)
+
+    def _add_replica(self, number: int, settings: dict[str, Any], adapter: Future[ServedAdapter]) -> None:
+        try:
+            self._runner.add_replica(number, adapter.result(), settings["vocabulary"])
+        except (DCNRError, OSError, ValueError) as error:
+            self._remove_replica(number, str(error) or type(error).__name__)
+        else:
+            self._replicas[number] = _Replica(settings["serving"])
+            self._report_ready(number)
+
+    def _remove_replica(self, number: int, failure: str = "") -> None:
+        for id in [id for id, replica in self._replica_of.items() if replica == number]:
+            self._abort(id)
+        self._joining.pop(number, None)
+        self._replicas.pop(number, None)
+        self._runner.remove_replica(number)
+        if failure:
+            self._pipes.report({"failed": failure}, number)
+
+    def _load_vocabulary(self, number: int, tokenizer: bytes) -> None:
+        if (replica := self._replicas.get(number)) is not None:
+            key = sha256_of(tokenizer), self._runner.vocabularies.get(number, self._runner.vocabulary)
+            known = self._vocabularies.get(key) or self._compiler.submit(self._codec.vocabulary, tokenizer, key[1])
+            replica.vocabulary = self._vocabularies[key] = known
+
+    def _report_ready(self, number: int) -> None:
+        sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
+        self._pipes.report(_ready_state(self._runner) | sizes | {"tokens_per_s": self._decode_per_s}, number)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
 
@@ -294,8 +371,15 @@ class EngineLoop:
         self._report_load()
 
     def _report_load(self, *, at_once: bool = False) -> None:
-        schedulers, now = [engine.scheduler for engine in self._engines], time.monotonic()
-        load = sum(len(each.running) for each in schedulers), sum(len(each.waiting) for each in schedulers)
-        if load != self._load and (at_once or now - self._load_reported_at > _LOAD_REPORT_S):
-            self._load, self._load_reported_at = load, now
-            self._pipes.report({"tokens_per_s": self._decode_per_s, "open": load[0], "waiting": load[1]})
+        now = time.monotonic()
+        if not at_once and now - self._load_reported_at <= _LOAD_REPORT_S:
+            return
+        counts = Counter(
+            (request.replica, seq in engine.scheduler.running)
+            for engine in self._engines
+            for seq, request in engine.requests.items()
+        )
+        for number, replica in self._replicas.items():
+            if (load := (counts[number, True], counts[number, False])) != replica.load:
+                replica.load, self._load_reported_at = load, now
+                self._pipes.report({"tokens_per_s": self._decode_per_s, "open": load[0], "waiting": load[1]}, number)

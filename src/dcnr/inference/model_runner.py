@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from dcnr.compute import environment
+from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
+from dcnr.inference.adapters import ServedAdapter, read_adapter
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, Value, served_vnodes
 from dcnr.inference.kv_cache import Row
@@ -38,6 +41,8 @@ class Batch:
     wanted: Sequence[int]
     """Indexes of the rows whose logits are needed, one for each query in ``queries``."""
     queries: Sequence[TokenQuery]
+    replicas: Mapping[int, int] = field(default_factory=dict)
+    """In a process that replicas share, the number of each slot's replica, which is that of its adapter in the decoder."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +65,21 @@ class ModelRunner:
     """Bytes per token of the activations that this stage computes for later ones."""
     prefix_caching: bool = True
     """False if a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
+    shared_base: Network | None = None
+    """The model as in its file, if this is a GGUF base that replicas share."""
+    vocabularies: dict[int, int] = field(default_factory=dict)
+    """The :attr:`vocabulary` of each replica that shares the base, by its number."""
+    failures: dict[int, str] = field(default_factory=dict)
+    """The reasons for which such replicas have failed. Their sampled tokens are void. The caller removes the entries."""
+
+    def add_replica(self, number: int, adapter: ServedAdapter, vocabulary: int) -> None:
+        """Adds a replica to a shared base. Raises :class:`ComputeError` if its adapter does not fit."""
+        self.decoder.add_adapter(number, adapter)
+        self.vocabularies[number] = min(vocabulary or self.vocabulary, self.vocabulary)
+
+    def remove_replica(self, number: int) -> None:
+        self.decoder.remove_adapter(number)
+        self.vocabularies.pop(number, None)
 
     def forward(self, batch: Batch, entering: Sequence[NDArray] = ()) -> tuple[NDArray, ...]:
         """Evicts and copies slots of the KV cache, then runs :meth:`Decoder.step`."""
@@ -67,11 +87,22 @@ class ModelRunner:
             self.decoder.kv_cache.free(slot)
         for source, target, length in batch.copies:
             self.decoder.kv_cache.copy(source, target, length)
-        return self.decoder.step(batch.rows, logits_rows=batch.wanted, entering=entering)
+        return self.decoder.step(batch.rows, logits_rows=batch.wanted, entering=entering, adapters=batch.replicas)
 
     def sample(self, batch: Batch, outputs: Sequence[NDArray]) -> list[Sampled]:
         """Samples tokens and computes logprobs from the last stage's ``outputs``."""
-        return process_logits(outputs[0], batch.queries, self.vocabulary, self.decoder.backend)
+        if not batch.replicas:
+            return process_logits(outputs[0], batch.queries, self.vocabulary, self.decoder.backend)
+        sampled: list[Sampled] = []
+        for number, rows in itertools.groupby(batch.wanted, lambda row: batch.replicas[batch.rows[row][0]]):
+            own = slice(len(sampled), len(sampled) + len(list(rows)))
+            logits, queries = outputs[0][own], batch.queries[own]
+            try:
+                sampled += process_logits(logits, queries, self.vocabularies[number], self.decoder.backend)
+            except ComputeError as error:  # An adapter that overflows must not end the other replicas.
+                self.failures[number] = str(error)
+                sampled += [(0, None)] * len(queries)
+        return sampled
 
 
 def load(
@@ -91,18 +122,24 @@ def load(
     if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
         numeric_class = _load_torch(backend)
     kv_tokens = settings["positions"] or settings["cache_bytes"] // max(serving_bytes(network, precision, vnodes)[1], 1)
+    trained, files, shared = rewritten(written, settings["rewrites"]), settings["files"], settings.get("shared", False)
+    if written.gguf:  # Merging would round the weights again.
+        files = {vnode: path for vnode, path in files.items() if vnode not in trained.adapter_vnodes}
+        trained = replace(trained, adapters={})
     decoder = Decoder(
         network,
-        StoredWeights(rewritten(written, settings["rewrites"]), settings["files"]),
+        StoredWeights(trained, files),
         vnodes=vnodes,
         precision=precision,
         backend=backend,
         slots=KV_SLOTS,
         # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
         kv_tokens=2 * kv_tokens if stage else kv_tokens,
-        packed=_packed_file(written, settings, vnodes),
+        packed=_packed_file(written, settings | {"files": files}, vnodes),
         on_progress=on_progress,
     )
+    if written.gguf and not shared:
+        decoder.add_adapter(0, stored_adapter(written, settings, network.vnodes.keys() - vnodes))
     result = network.results[0]
     logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
     embedded = min(integer(node.config, "vocab_size") for node in written.definition.nodes if node.type == "embedder")
@@ -113,14 +150,21 @@ def load(
         decoder=decoder,
         serving_class=serving_class(network, precision, backend, numeric_class),
         kv_tokens=kv_tokens,
-        vocabulary=min(settings["vocabulary"] or logits, logits, embedded),
+        vocabulary=min(logits if shared else settings["vocabulary"] or logits, logits, embedded),
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),
         stage=stage,
         passed_on=passed_on,
         row_bytes=sum(4 * math.prod(shape[1:]) for shape in own),
         prefix_caching=all(spec.per == "token" for info in served_vnodes(network, None) for spec in state_of(info)),
+        shared_base=written if shared else None,
     )
+
+
+def stored_adapter(written: Network, settings: dict[str, Any], skipped: Collection[VNodeId] = ()) -> ServedAdapter:
+    """Reads the adapter of the replica with these ``settings``, which is empty for a base. ``skipped``: the VNodes of other stages."""
+    trained = rewritten(written, settings["rewrites"])
+    return read_adapter(trained, StoredWeights(replace(trained, adapters={}), settings["files"]), skipped)
 
 
 def _load_torch(backend: Backend) -> str:

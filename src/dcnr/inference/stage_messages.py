@@ -33,6 +33,7 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> by
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
     head["work"][_QUERIES] = head["work"].pop("queries")
+    del head["work"]["replicas"]  # A split replica has its processes to itself.
     for query in head["work"][_QUERIES]:
         # A mask has a bit for each token, but most bits are equal.
         query["mask"] = query["mask"] and base64.b64encode(zlib.compress(query["mask"], 1)).decode()

@@ -134,7 +134,7 @@ def packed_file(
         WEIGHT_FORMATS[precision].known_answer,
         matrix_class(precision).LAYOUT,
         written.id,
-        rewrites,
+        () if written.gguf else rewrites,  # All releases and sessions of a GGUF base map one file.
         names,
         vnodes,
     ]

@@ -26,6 +26,9 @@ class Serve(Effect):
     """Longest sequence that is accepted, in tokens; 0 = as the model and the KV cache allow."""
     parser_bytes: int = 0
     """Memory for the parsers of grammars, beyond the least that every replica has."""
+    base: str = ""
+    """Id of the GGUF base whose replicas share one process; '' = the replica has its own. If that process has other sizes, all its
+    replicas have been stopped, and this one waits for its end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +70,7 @@ class DrawnAgain(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopServing(Effect):
-    """Drain a replica: refuse new requests, and end its process when the running ones are complete, or after ``patience_s``."""
+    """Drain a replica: refuse new requests, and end it when the running ones are complete, or after ``patience_s``."""
 
     serving: str
     patience_s: float
@@ -79,7 +82,7 @@ FETCHED = 0.5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Served(Event):
-    """Status report of an inference worker process, with the fields of the ``ServingState`` message.
+    """Status report of a replica, with the fields of the ``ServingState`` message.
 
     ``state`` is ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end.
     """

@@ -1,4 +1,4 @@
-"""The files of packed int8 weights that training, evaluation and replicas map. Each counts once in a PNode's memory, whoever uses it."""
+"""The files of packed weights that training, evaluation and replicas map. Each counts once in a PNode's memory, whoever uses it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from dcnr.ids import NetworkId, Sha256
+from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.model.int8_memory import packed_bytes
 from dcnr.model.network import Network
 from dcnr.protocol import messages as m
@@ -18,6 +18,8 @@ class PackedFile:
 
     network: NetworkId
     objects: frozenset[Sha256]
+    stage: tuple[VNodeId, ...] | None = None
+    """The VNodes, if the file is that of a split replica's stage, which training does not map."""
     size_bytes: int = field(compare=False)
 
     def report(self, user: str) -> m.PackedWeights:

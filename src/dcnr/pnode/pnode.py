@@ -409,7 +409,7 @@ class PNodeMachine:
             restart=self._restart if self._now - self._restart_at < self.limits.red_most_s else (),
             inventory=self._home.take_inventory(),
             home_problem=self._home.problem,
-            packed=tuple(file.report(user) for file, user in reserving.items()),
+            packed=tuple(file.report(user) for file, user in reserving.items() if file.stage is None),
         )
         for peer in dict.fromkeys(self._links.orchestrators()):
             self._out.append(Send(peer=peer, message=message))

@@ -55,11 +55,13 @@ class ServingState(Message):
     """Display name of the model."""
     spare_bytes: int = 0
     """The part of ``reserved_bytes`` that the replica gives up if training on an int8 base needs it."""
+    base: str = ""
+    """Digest of the GGUF base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PackedWeights(Message):
-    """Packed int8 weights of a model that are reserved on a PNode, so that further users of them need no memory for them."""
+    """Packed weights of a model that are reserved on a PNode, so that further users of them need no memory for them."""
 
     user: str
     """The session or replica whose reservation includes the weights."""

@@ -22,9 +22,11 @@ Frame = tuple[int, int, bytes]
 DATA = 0
 """Kind of frame with an inference request or response chunk (protobuf), or with a data-parallel worker's task or result."""
 END = 1
-"""Kind of frame that ends or cancels an inference request; any text is why it was refused. For a data-parallel worker, it cancels a task or reports its failure."""
+"""Kind of frame that ends or cancels an inference request; any text is why it was refused. With a replica's number, it removes that from a
+shared serving process. For a data-parallel worker, it cancels a task or reports its failure."""
 STATE = 2
-"""Kind of frame with a serving process's settings or status (JSON), or with a data-parallel worker's last result before it exits."""
+"""Kind of frame with a serving process's settings or status (JSON), or with a data-parallel worker's last result before it exits. In a
+serving process that replicas share, each has a number for its own settings and status."""
 PART = 3
 """Frame to or from another pipeline stage of a split model; its number is that of the stage."""
 AGAIN = 4
@@ -34,7 +36,7 @@ ALIVE = 5
 TOKENIZER = 6
 """Frame with the ``tokenizer.json`` of a served model, which a serving process gets before its first request with a grammar."""
 COMPILED = 7
-"""Frame with which a serving process tells its own main loop that the grammar of a request is compiled."""
+"""Frame with which a serving process tells its own main loop that the grammar of a request is compiled, or a replica's adapter is read."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:
@@ -85,6 +87,6 @@ class Pipes:
         if flush:
             self.out.flush()
 
-    def report(self, state: dict[str, Any]) -> None:
-        """Tells the PNode of a change in a serving process's state."""
-        self.send(STATE, data=json.dumps(state).encode(), flush=True)
+    def report(self, state: dict[str, Any], replica: int = 0) -> None:
+        """Tells the PNode of a change in the state of a serving process, or of one ``replica`` that shares it."""
+        self.send(STATE, replica, json.dumps(state).encode(), flush=True)

@@ -301,7 +301,7 @@ class ObjectService(Protocol):
 
 
 class InferenceService(Protocol):
-    """A PNode's serving processes, one per model. The driver passes them effects, and the gRPC server inference requests."""
+    """A PNode's serving processes. The driver passes them effects, and the gRPC server inference requests."""
 
     def serve(
         self, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]

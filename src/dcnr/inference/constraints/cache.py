@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from concurrent.futures import Executor, Future
 from weakref import WeakSet
 
@@ -22,18 +22,18 @@ class GrammarCache:
 
     def __init__(self, compiler: Executor, memory_bytes: int) -> None:
         self._compiler, self._memory_bytes = compiler, memory_bytes
-        self._recent: dict[str, Future[Grammar]] = {}
-        """By their text, the least recently used first."""
+        self._recent: dict[Hashable, Future[Grammar]] = {}
+        """By their keys, the least recently used first."""
         self._alive, self._lock = WeakSet[Grammar](), threading.Lock()
         self._held_bytes = 0
         """The most that the grammars have taken since memory was returned to the system."""
 
-    def get(self, text: str, compile: Callable[[], Grammar]) -> Future[Grammar]:
-        """Returns the grammar with this text. If it is new, or not fit for more completions, ``compile`` runs in a thread."""
-        known = self._recent.pop(text, None)
+    def get(self, key: Hashable, compile: Callable[[], Grammar]) -> Future[Grammar]:
+        """Returns the grammar with this key. If it is new, or not fit for more completions, ``compile`` runs in a thread."""
+        known = self._recent.pop(key, None)
         if known is None or (known.done() and (known.exception() or self._is_spent(known.result()))):
             known = self._compiler.submit(self._tracked, compile)
-        self._recent[text] = known
+        self._recent[key] = known
         if len(self._recent) > LIMITS.max_num_seqs:
             del self._recent[next(iter(self._recent))]
         return known

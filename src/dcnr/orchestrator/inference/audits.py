@@ -138,7 +138,7 @@ class ResponseAudits:
             rewrites=weights.source.record.rewrites,
             precision=weights.precision,
             source=weights.source.id,
-            states={vnode: state.sha256 for vnode, state in states.items()},
+            states=weights.states,
         )
         size_bytes = sum(state.size_bytes for state in states.values())
         evidence = self._auditors.archive.keep_answer(wrong, weights.source.id, size_bytes)

@@ -129,7 +129,7 @@ class ServedModels:
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
-            self._served[weights.id] = ReplicaSet(effects=self._effects, weights=weights)
+            self._served[weights.id] = ReplicaSet(effects=self._effects, weights=weights, others=self._served.values())
         return self._served[weights.id]
 
     def _forget_unused(self, leave: Callable[[ReplicaSet], None]) -> None:

@@ -15,6 +15,7 @@ from dcnr.model.memory import mb
 from dcnr.model.weight_formats import FALLBACK_FORMAT, GGUF_FORMAT, PAGED_KV_CACHE, WeightFormat
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.protocol.heartbeats import ServingState
 from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100
@@ -46,10 +47,19 @@ class ReplicaNeeds:
     node_types: frozenset[str]
     memory: InferenceMemory
     network: NetworkId
+    base: str = ""
+    """Id of the GGUF base, whose replicas on a PNode share a process; '' = the weights are of another kind."""
+
+    def sharing_on(self, node: Node) -> list[ServingState]:
+        """The replicas on a PNode whose process this one would join."""
+        return [state for state in node.servings if self.base and state.base == self.base]
 
     def free_on(self, node: Node, effects: Effects) -> int:
-        """The memory that a PNode has for the replica, including packed weights that it would share with training."""
-        shares = self.format.name == INT8 and not self.lora
+        """The memory that a PNode has for the replica, including a process or packed weights that it would share."""
+        if sharing := self.sharing_on(node):
+            process_bytes = self.memory.fixed + self.memory.least + sum(state.spare_bytes for state in sharing)
+            return effects.nodes.free_bytes(node, None) + process_bytes
+        shares = self.base or (self.format.name == INT8 and not self.lora)
         # Other replicas of the model have other weights.
         mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if shares else 0
         return effects.nodes.free_bytes(node, None) + mapped
@@ -60,9 +70,11 @@ class ReplicaNeeds:
 
     def context_on(self, node: Node, effects: Effects) -> int:
         """The context length of a PNode's replica of the whole model: as it has reported, or else as its free memory would allow."""
-        for state in node.servings:
-            if state.serving == self.serving and state.state in ("loading", "ready"):
-                return min(state.context or self.memory.declared, self.memory.longest)
+        own = [
+            state for state in node.servings if state.serving == self.serving and state.state in ("loading", "ready")
+        ]
+        if states := own or self.sharing_on(node):
+            return min(states[0].context or self.memory.declared, self.memory.longest)
         return min(self.longest_on(node), self.memory.context(self.free_on(node, effects)))
 
     def context_class(self, context: int) -> int:
@@ -97,7 +109,7 @@ def choose_pnode(
     """
     obstacles: dict[str, int] = {}
     speed = speeds(need, effects)
-    fit: list[tuple[tuple[bool, bool, int, float, PeerId], Node]] = []
+    fit: list[tuple[tuple[bool, bool, bool, int, float, PeerId], Node]] = []
     for peer, node in effects.nodes.items():
         if not node.usable or peer in without:
             continue
@@ -109,7 +121,9 @@ def choose_pnode(
         sending_s = effects.nodes.upload_s(peer, TYPICAL_TOKENS * _TOKEN_BYTES)
         seconds = max(TYPICAL_TOKENS / speed(node), sending_s) + node.latency_s
         shortness = need.context_class(need.context_on(node, effects)) if longest else 0
-        fit.append(((effects.nodes.on_probation(peer), not loaded, shortness, seconds, peer), node))
+        fit.append(
+            ((effects.nodes.on_probation(peer), not loaded, not need.sharing_on(node), shortness, seconds, peer), node)
+        )
     if fit:
         return min(fit, key=lambda one: one[0])[1]
     if not obstacles:

@@ -7,11 +7,11 @@ alone, but all use the same id (:attr:`ModelVersion.id`), so that a PNode loads 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from dcnr.ids import Incarnation, PeerId
+from dcnr.ids import Incarnation, PeerId, Sha256, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import required
@@ -19,12 +19,13 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.shared_base import adapter_bytes, base_id
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
 from dcnr.orchestrator.inference.source import ModelSource
-from dcnr.orchestrator.inference.splitting import ModelLayout, Split, divide, layout_of, states_of
+from dcnr.orchestrator.inference.splitting import ModelLayout, Split, beside_stages, divide, layout_of, states_of
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.checkpoint import CheckpointManifest
@@ -61,8 +62,13 @@ class ModelVersion:
     @cached_property
     def id(self) -> str:
         """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
-        states = {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
-        return served_id(self.source.written.id, self.source.record.rewrites, states, self.precision, self.source.id)
+        return served_id(
+            self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.source.id
+        )
+
+    @cached_property
+    def states(self) -> dict[VNodeId, Sha256]:
+        return {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
 
     @cached_property
     def definition(self) -> bytes:
@@ -83,7 +89,7 @@ class ModelVersion:
         return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
-            size_bytes=size.fixed + size.least,
+            size_bytes=size.fixed + size.least + adapter_bytes(self.source.network),
             older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
             lora=bool(self.source.network.adapters),
             format=WEIGHT_FORMATS[self.precision],
@@ -91,11 +97,12 @@ class ModelVersion:
             node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
             network=network.id,
+            base=base_id(self.source.network, self.states),
         )
 
     @cached_property
     def layout(self) -> ModelLayout:
-        return layout_of(self.network, self.precision)
+        return layout_of(self.network, self.precision, self.source.network)
 
     @property
     def name(self) -> str:
@@ -143,6 +150,8 @@ class ReplicaSet:
 
     effects: Effects
     weights: ModelVersion
+    others: Collection[ReplicaSet] = ()
+    """A live view of the orchestrator's replica sets."""
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     reason: str = ""
     """The reason why no further replica could be added."""
@@ -363,10 +372,18 @@ class ReplicaSet:
             return candidate
         omitted = failed | {host: "" for replica in self.replicas.values() for host in replica.hosts}
         if (not self.replicas or self.batch_replicas) and (
-            split := divide(self.weights.layout, need, effects, omitted)
+            split := self._split_like_others(omitted) or divide(self.weights.layout, need, effects, omitted)
         ):
             return split
         return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
+
+    def _split_like_others(self, omitted: Mapping[PeerId, str]) -> Split | None:
+        """The stages of another replica of the same GGUF base, if this one fits beside them: equal stages map the same weights."""
+        need = self.weights.need
+        alike = (other for other in self.others if need.base and other.weights.need.base == need.base)
+        replicas = (replica for other in alike for replica in other.replicas.values() if replica.parts)
+        splits = (beside_stages(each.parts, self.weights.layout, need, self.effects, omitted) for each in replicas)
+        return next(filter(None, splits), None)
 
     def _add(self, candidate: Node | Split) -> None:
         effects = self.effects

@@ -15,6 +15,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
+from dcnr.model.shared_base import adapter_bytes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
@@ -33,6 +34,8 @@ class ModelLayout:
     """Possible stage boundaries: the indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
     weights: tuple[int, ...]
     """Prefix sums of the VNodes' weights, in bytes."""
+    adapters: tuple[int, ...]
+    """Prefix sums of the part of ``weights`` that unmerged adapters take."""
     position: tuple[int, ...]
     """Prefix sums of the VNodes' KV cache per token, in bytes."""
     declared: int
@@ -68,17 +71,19 @@ class Split:
     context: int
 
 
-def layout_of(network: Network, precision: str) -> ModelLayout:
-    """Computes the layout of a model in its serving form."""
+def layout_of(network: Network, precision: str, trained: Network | None = None) -> ModelLayout:
+    """Computes the layout of a model in its serving form. ``trained``: the model with its adapters."""
     needed = network.upstream([network.results[0].node_id])
     vnodes = tuple(vnode for vnode in network.order if vnode in needed)
     sizes = [serving_bytes(network, precision, (vnode,)) for vnode in vnodes]
+    adapters = [adapter_bytes(trained or network, (vnode,)) for vnode in vnodes]
     cuts, row_bytes = _narrowest_cuts(network, vnodes)
     return ModelLayout(
         vnodes=vnodes,
         cuts=cuts,
         row_bytes=row_bytes,
-        weights=tuple(accumulate((weights for weights, _ in sizes), initial=0)),
+        weights=tuple(accumulate((size[0] + more for size, more in zip(sizes, adapters, strict=True)), initial=0)),
+        adapters=tuple(accumulate(adapters, initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
         declared=declared_length(network.definition),
         paged=WEIGHT_FORMATS[precision].always_paged,
@@ -112,11 +117,7 @@ def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[
 def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> Split | None:
     """Splits a replica into stages: fewest PNodes first, then least time per token; ``None`` = too little memory. ``failed``: PNodes to omit."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
-    free = {
-        peer: nodes.free_bytes(node, None) - limits.serving_overhead_bytes
-        for peer, node in nodes.items()
-        if node.usable and peer not in failed and not unfit(need, effects, node)
-    }
+    free = _rooms(need, effects, failed)
     largest = sorted((peer for peer in free if free[peer] > 0), key=lambda p: (-free[p], -speed(nodes[p]), p))
 
     def near(first: PeerId, count: int) -> tuple[PeerId, ...]:
@@ -139,20 +140,57 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
                 options.append((token_s(hosts, ends), hosts, ends))
         if options:
             _, hosts, ends = min(options)
-            parts, context = [], min(need.longest_on(nodes[peer]) for peer in hosts)
-            for peer, first, last in zip(hosts, (0, *ends), ends, strict=False):
-                parts.append(m.ModelPart(host=nodes.neighbour(peer), vnodes=layout.vnodes[first:last]))
-                # Half of what exceeds the minimum stays free for training.
-                spare_bytes = (free[peer] - layout.size(first, last, cached)) // 2
-                more = spare_bytes // max(layout.position[last] - layout.position[first], 1)
-                context = min(context, layout.context(count, cached + more))
-            return Split(parts=tuple(parts), context=context)
+            return _split(layout, need, effects, {peer: free[peer] for peer in hosts}, ends)
     return None
 
 
 def stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int) -> list[int]:
     """The end index of each stage on PNodes with ``rooms`` bytes, each with a KV cache of ``cached`` tokens; [] = no fit."""
     return _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
+
+
+def beside_stages(
+    parts: Sequence[m.ModelPart],
+    layout: ModelLayout,
+    need: ReplicaNeeds,
+    effects: Effects,
+    failed: Mapping[PeerId, str],
+) -> Split | None:
+    """Splits a replica like the ``parts`` of another one with its GGUF base, whose weights it shares; ``None`` = the rest does not fit."""
+    free, rooms = _rooms(need, effects, failed), {}
+    ends = list(accumulate(len(part.vnodes) for part in parts))
+    for part, (first, last) in zip(parts, pairwise((0, *ends)), strict=True):
+        if (peer := part.host.peer) not in free:
+            return None
+        own_bytes = layout.adapters[last] - layout.adapters[first]
+        rooms[peer] = free[peer] + layout.weights[last] - layout.weights[first] - own_bytes
+        if rooms[peer] < layout.size(first, last, layout.cached(len(parts), effects.limits)):
+            return None
+    return _split(layout, need, effects, rooms, ends)
+
+
+def _rooms(need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> dict[PeerId, int]:
+    """The memory that each suitable PNode has for a stage, without the overhead of its process."""
+    return {
+        peer: effects.nodes.free_bytes(node, None) - effects.limits.serving_overhead_bytes
+        for peer, node in effects.nodes.items()
+        if node.usable and peer not in failed and not unfit(need, effects, node)
+    }
+
+
+def _split(
+    layout: ModelLayout, need: ReplicaNeeds, effects: Effects, rooms: Mapping[PeerId, int], ends: Sequence[int]
+) -> Split:
+    """The stages that end at ``ends``, on PNodes with this much memory for them."""
+    cached = layout.cached(len(rooms), effects.limits)
+    parts, context = [], min(need.longest_on(effects.nodes[peer]) for peer in rooms)
+    for peer, first, last in zip(rooms, (0, *ends), ends, strict=False):
+        parts.append(m.ModelPart(host=effects.nodes.neighbour(peer), vnodes=layout.vnodes[first:last]))
+        # Half of what exceeds the minimum stays free for training.
+        spare_bytes = (rooms[peer] - layout.size(first, last, cached)) // 2
+        more = spare_bytes // max(layout.position[last] - layout.position[first], 1)
+        context = min(context, layout.context(len(rooms), cached + more))
+    return Split(parts=tuple(parts), context=context)
 
 
 def _stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:

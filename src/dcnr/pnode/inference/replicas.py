@@ -7,16 +7,19 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import InferenceMemory, max_context, memory
+from dcnr.model.inference_memory import InferenceMemory, max_context
+from dcnr.model.inference_memory import memory as memory_needs
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.lora import INT8, is_lora
 from dcnr.model.memory import mb
+from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.shared_base import adapter_bytes, base_id
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
@@ -33,20 +36,34 @@ _LEAST_GROWTH = 1.25
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
+class _Reservation:
+    """The memory of a serving process without adapters. The replicas of one GGUF base share it."""
+
+    needs: InferenceMemory
+    message: m.ServeModel
+    """The order of the replica for which the process was sized."""
+    base: str
+    """Id of the GGUF base by which further replicas find the process; '' = it is not shared."""
+    packed: PackedFile | None
+    """The file of packed weights that ``reserved_bytes`` includes, if training or another process could map it too."""
+    reserved_bytes: int = 0
+    cache_bytes: int = 0
+    parser_bytes: int = 0
+    context: int = 0
+    """Longest sequence for which the process has memory, in tokens."""
+    shrunk: bool = False
+    """Whether training or an adapter had some of the memory when the KV cache was sized."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
 class _LocalReplica:
     message: m.ServeModel
-    reserved_bytes: int
-    cache_bytes: int
-    parser_bytes: int = 0
-    needs: InferenceMemory | None = None
-    packed: PackedFile | None = None
-    """The file of packed weights that ``reserved_bytes`` includes, if training could map it too."""
+    memory: _Reservation | None = None
+    """The memory of the replica's process; ``None`` = the replica has failed."""
+    adapter_bytes: int = 0
+    """The memory that the replica has reserved in addition."""
     resizing: bool = False
-    """Whether the serving process finishes its requests, to start again with a KV cache of another size."""
-    shrunk: bool = False
-    """Whether training had some of the memory when the KV cache was sized."""
-    context: int = 0
-    """Longest sequence for which the replica has memory, in tokens."""
+    """Whether the replica finishes its requests, to start again with a KV cache of another size."""
     status: Served
     """The newest state that the replica's serving process has reported."""
     leases: dict[PeerId, Instant] = field(default_factory=dict)
@@ -74,13 +91,6 @@ class _LocalReplica:
         if self.failed:
             return self.status.state
         return "ending" if self.ending else "loading" if self.resizing else self.status.state
-
-    @property
-    def spare_bytes(self) -> int:
-        """The reserved memory that the replica can do without. The stages of a split one must keep equal caches."""
-        if self.needs is None or self.failed or self.ending or self.message.parts:
-            return 0
-        return self.reserved_bytes - self.needs.fixed - self.needs.least
 
 
 class LocalReplicas:
@@ -126,24 +136,39 @@ class LocalReplicas:
                 peers.add(hosts[(hosts.index(self._peer) + 1) % len(hosts)])
         return peers
 
+    def _sharing(self, memory: _Reservation) -> list[_LocalReplica]:
+        return [model for model in self._models.values() if model.memory is memory]
+
+    def _reservations(self) -> dict[str, _Reservation]:
+        """The memory of each serving process, by its oldest replica, which reports it."""
+        memories = dict.fromkeys(model.memory for model in self._models.values())
+        return {self._sharing(memory)[0].message.serving: memory for memory in memories if memory is not None}
+
     def packed(self) -> dict[str, PackedFile]:
-        """The files of packed int8 weights that replicas have reserved, by replica."""
-        return {
-            serving: model.packed for serving, model in self._models.items() if model.packed and model.reserved_bytes
-        }
+        """The files of packed weights that replicas have reserved, by replica."""
+        return {serving: memory.packed for serving, memory in self._reservations().items() if memory.packed}
 
     def spare_bytes(self) -> int:
-        return sum(model.spare_bytes for model in self._models.values())
+        return sum(map(self._spare_bytes, self._reservations().values()))
+
+    def _spare_bytes(self, memory: _Reservation) -> int:
+        """The reserved memory that a process can do without. The stages of a split replica must keep equal caches."""
+        if memory.message.parts or all(model.ending for model in self._sharing(memory)):
+            return 0
+        return memory.reserved_bytes - memory.needs.fixed - memory.needs.least
 
     def shrink(self, missing_bytes: int) -> None:
         """Frees ``missing_bytes``, at most :meth:`spare_bytes`, by restarting replicas with smaller KV caches."""
-        for model in self._models.values():
-            if missing_bytes <= 0 or not model.spare_bytes:
-                continue
-            before = model.reserved_bytes
-            self._resize(model, before - min(missing_bytes, model.spare_bytes))
-            model.shrunk = True
-            missing_bytes -= before - model.reserved_bytes
+        for memory in self._reservations().values():
+            missing_bytes -= self._shrink(memory, missing_bytes)
+
+    def _shrink(self, memory: _Reservation, missing_bytes: int) -> int:
+        """Takes up to ``missing_bytes`` or a little more from one process, and returns how many."""
+        before = memory.reserved_bytes
+        if (taken := min(missing_bytes, self._spare_bytes(memory))) > 0:
+            self._resize(memory, before - taken)
+            memory.shrunk = True
+        return before - memory.reserved_bytes
 
     def _restore(self, now: Instant) -> None:
         """Returns their memory to the replicas that were shrunk, when training has been over for a while and they have no requests."""
@@ -151,25 +176,32 @@ class LocalReplicas:
             self._trained_at = now
         if now - self._trained_at < self._limits.kv_cache_restore_s:
             return
-        for model in self._models.values():
-            if not model.shrunk or model.state != "ready" or model.status.open or model.status.waiting:
+        for memory in self._reservations().values():
+            models = self._sharing(memory)
+            if not memory.shrunk or any(
+                one.state != "ready" or one.status.open or one.status.waiting for one in models
+            ):
                 continue
-            assert model.needs is not None
-            free_bytes = model.reserved_bytes + self._hosts.free_bytes()
-            if model.needs.cache_bytes(free_bytes) > _LEAST_GROWTH * model.cache_bytes:
-                model.shrunk = False
-                self._resize(model, free_bytes)
+            free_bytes = memory.reserved_bytes + self._hosts.free_bytes()
+            if memory.needs.cache_bytes(free_bytes) > _LEAST_GROWTH * memory.cache_bytes:
+                memory.shrunk = False
+                self._resize(memory, free_bytes)
 
-    def _resize(self, model: _LocalReplica, free_bytes: int) -> None:
-        self._reserve(model, free_bytes)
-        if model.started and not model.resizing:
-            model.resizing = True
-            self._out.append(StopServing(serving=model.message.serving, patience_s=self._limits.response_finish_s))
+    def _resize(self, memory: _Reservation, free_bytes: int) -> None:
+        self._reserve(memory, free_bytes)
+        for model in self._sharing(memory):
+            if model.started and not model.resizing and not model.ending:
+                model.resizing = True
+                self._out.append(StopServing(serving=model.message.serving, patience_s=self._limits.response_finish_s))
         self._announce()
 
     def states(self) -> tuple[m.ServingState, ...]:
-        """Returns the replicas' states for orchestrators. Weights that a training session here has reserved are not counted again."""
-        trained = set(self._hosts.packed().values())
+        """Returns the replicas' states for orchestrators. Memory that a training session or an older replica has is not counted again."""
+        counted, reserved, spare = set(self._hosts.packed().values()), {}, {}
+        for serving, memory in self._reservations().items():
+            reserved[serving] = max(memory.reserved_bytes - shared_bytes((memory.packed, *counted)), 0)
+            spare[serving] = self._spare_bytes(memory)
+            counted.update(filter(None, [memory.packed]))
         return tuple(
             m.ServingState(
                 serving=serving,
@@ -181,10 +213,11 @@ class LocalReplicas:
                 open=model.status.open,
                 waiting=model.status.waiting,
                 slots=model.status.slots,
-                reserved_bytes=max(model.reserved_bytes - shared_bytes((model.packed, *trained)), 0),
-                spare_bytes=model.spare_bytes,
-                context=model.context,
+                reserved_bytes=reserved.get(serving, 0) + model.adapter_bytes,
+                spare_bytes=spare.get(serving, 0),
+                context=0 if model.memory is None else model.memory.context,
                 name=model.message.name,
+                base="" if model.memory is None else model.memory.base,
             )
             for serving, model in self._models.items()
         )
@@ -220,11 +253,12 @@ class LocalReplicas:
             model.leases.pop(peer, None)
 
     def _admit(self, peer: PeerId, message: m.ServeModel) -> _LocalReplica:
-        failed = Served(serving=message.serving, state="failed")
-        model = _LocalReplica(message=message, reserved_bytes=0, cache_bytes=0, status=failed)
-        limits = self._limits
+        model = _LocalReplica(message=message, status=Served(serving=message.serving, state="failed"))
         try:
-            network = rewritten(analyse(from_canonical_json(message.definition)), SERVING)
+            written = analyse(from_canonical_json(message.definition))
+            network = rewritten(written, SERVING)
+            # Only adapters that are not merged take memory.
+            trained = rewritten(written, message.rewrites) if written.gguf else network
             reason = why_no_kv_cache(network)
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
@@ -235,39 +269,64 @@ class LocalReplicas:
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the definition cannot be used: {error}"
         if not reason:
-            longest = min(message.context or declared_length(network.definition), max_context(network))
-            needs = model.needs = memory(network, message.precision, limits, own, message.positions, longest)
-            if message.precision == INT8 and not message.parts and not any(map(is_lora, message.rewrites)):
-                objects = frozenset(ref.sha256 for ref in message.states)
-                size_bytes = needs.fixed - limits.serving_overhead_bytes
-                model.packed = PackedFile(network=network.id, objects=objects, size_bytes=size_bytes)
-            least = needs.fixed + needs.least
-            if least > self._hosts.free_bytes(model.packed) and self._hosts.contributors is not None:
-                self._hosts.contributors.make_room()
-            if least > (free := self._hosts.free_bytes(model.packed)):
-                reason = f"the model needs {mb(least)}, and {mb(free)} are free"
+            reason = self._take_memory(
+                model, self._reservation(message, network, trained, own), adapter_bytes(trained, own)
+            )
         if reason:
-            model.status = Served(serving=message.serving, state="failed", reason=reason)
+            model.status = replace(model.status, reason=reason)
         else:
-            headroom = self._hosts.headroom_bytes() if self._hosts.trains_int8() else 0
-            self._reserve(model, max(free - headroom, least))
-            model.shrunk = self._training and not message.parts
             self._start(peer, model)
         return model
 
-    def _reserve(self, model: _LocalReplica, free_bytes: int) -> None:
-        """Sizes the KV cache and the parsers of a replica that may use ``free_bytes``, and reserves their memory in place of the former."""
-        needs, message = model.needs, model.message
-        assert needs is not None
-        self._free(model)
-        model.cache_bytes = needs.cache_bytes(free_bytes)
-        model.context = needs.longest if message.positions else needs.context(free_bytes)
+    def _reservation(
+        self, message: m.ServeModel, network: Network, trained: Network, own: tuple[VNodeId, ...] | None
+    ) -> _Reservation:
+        """Returns the reservation of the process that has the replica's base, or a new and empty one for its VNodes ``own``."""
+        states = {ref.vnode: ref.sha256 for ref in message.states if ref.vnode not in trained.adapter_vnodes}
+        base = "" if message.parts else base_id(trained, states)
+        if base and (shared := next((each for each in self._reservations().values() if each.base == base), None)):
+            return shared
+        longest = min(message.context or declared_length(network.definition), max_context(network))
+        needs, packed = memory_needs(network, message.precision, self._limits, own, message.positions, longest), None
+        if network.gguf or (
+            message.precision == INT8 and not message.parts and not any(map(is_lora, message.rewrites))
+        ):
+            size_bytes = needs.fixed - self._limits.serving_overhead_bytes
+            packed = PackedFile(
+                network=network.id, objects=frozenset(states.values()), stage=own, size_bytes=size_bytes
+            )
+        return _Reservation(needs=needs, message=message, base=base, packed=packed)
+
+    def _take_memory(self, model: _LocalReplica, memory: _Reservation, own_bytes: int) -> str:
+        """Reserves ``own_bytes`` for a replica's adapter, and ``memory`` unless another replica has. Returns why it cannot, or ''."""
+        hosts, is_new = self._hosts, not memory.reserved_bytes
+        least = memory.needs.fixed + memory.needs.least if is_new else 0
+        packed, spare = (memory.packed, 0) if is_new else (None, self._spare_bytes(memory))
+        if least + own_bytes > hosts.free_bytes(packed) + spare and hosts.contributors is not None:
+            hosts.contributors.make_room()
+        if least + own_bytes > max((free := hosts.free_bytes(packed)) + spare, 0):
+            return f"the model needs {mb(least + own_bytes)}, and {mb(free + spare)} are free"
+        if is_new:
+            headroom = hosts.headroom_bytes() if hosts.trains_int8() else 0
+            self._reserve(memory, max(free - own_bytes - headroom, least))
+            memory.shrunk = self._training and not model.message.parts
+        elif own_bytes:
+            self._shrink(memory, own_bytes - free)
+        model.memory, model.adapter_bytes = memory, own_bytes
+        hosts.serving_bytes += own_bytes
+        return ""
+
+    def _reserve(self, memory: _Reservation, free_bytes: int) -> None:
+        """Sizes the KV cache and the parsers of a process that may use ``free_bytes``, and reserves their memory in place of the former."""
+        needs, message, before = memory.needs, memory.message, memory.reserved_bytes
+        memory.cache_bytes = needs.cache_bytes(free_bytes)
+        memory.context = needs.longest if message.positions else needs.context(free_bytes)
         # The first pipeline stage computes the token masks.
         if not message.parts or message.parts[0].host.peer == self._peer:
             beyond = free_bytes - needs.fixed - needs.least
-            model.parser_bytes = min(self._limits.parser_extra_bytes, int(_PARSER_SHARE * beyond))
-        model.reserved_bytes = needs.fixed + model.cache_bytes + model.parser_bytes
-        self._hosts.serving_bytes += model.reserved_bytes
+            memory.parser_bytes = min(self._limits.parser_extra_bytes, int(_PARSER_SHARE * beyond))
+        memory.reserved_bytes = needs.fixed + memory.cache_bytes + memory.parser_bytes
+        self._hosts.serving_bytes += memory.reserved_bytes - before
 
     def _start(self, peer: PeerId, model: _LocalReplica) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
@@ -284,17 +343,19 @@ class LocalReplicas:
             if problem:
                 self.served(Served(serving=serving, state="failed", reason=problem))
                 return
-            model.started = True
+            model.started, memory = True, model.memory
+            assert memory is not None
             hosts = [part.host.peer for part in model.message.parts]
             part = hosts.index(self._peer) if hosts else 0
             self._out.append(
                 Serve(
                     model=model.message,
                     peer=peer,
-                    cache_bytes=model.cache_bytes,
+                    cache_bytes=memory.cache_bytes,
                     part=part,
-                    context=model.context,
-                    parser_bytes=model.parser_bytes,
+                    context=memory.context,
+                    parser_bytes=memory.parser_bytes,
+                    base=memory.base,
                 )
             )
 
@@ -334,8 +395,11 @@ class LocalReplicas:
         self._announce()
 
     def _free(self, model: _LocalReplica) -> None:
-        self._hosts.serving_bytes -= model.reserved_bytes
-        model.reserved_bytes = 0
+        """Releases a replica's adapter, and with the last replica of a process that one's memory."""
+        memory, model.memory = model.memory, None
+        last_bytes = 0 if memory is None or self._sharing(memory) else memory.reserved_bytes
+        self._hosts.serving_bytes -= model.adapter_bytes + last_bytes
+        model.adapter_bytes = 0
 
     # --- time ----------------------------------------------------------------------------------------------------
 
