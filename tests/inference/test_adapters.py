@@ -96,6 +96,13 @@ def test_adapters_come_and_go_while_sequences_run():
     assert np.array_equal(logits, [alone(number)[6] for number in (0, 2, 3)])
 
 
+def test_kernels_that_miss_their_known_answer_serve_no_adapter(monkeypatch):
+    monkeypatch.setattr("dcnr.inference.decoder.KNOWN_ANSWER", "0" * 12)
+    decoder().add_adapter(1, {})
+    with pytest.raises(ComputeError, match="known-answer test"):
+        decoder(1)
+
+
 def test_pipeline_stages_have_their_parts_of_an_adapter():
     order = [vnode for vnode in NETWORK.order if vnode in NETWORK.upstream([NETWORK.results[0].node_id])]
     values = {}

@@ -8,6 +8,7 @@ import sys
 
 from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import FAMILIES
+from dcnr.inference import adapters
 from dcnr.inference.compiler import Backend
 from dcnr.inference.serving_class import digest_of, known_answer
 from dcnr.kernels.target import find_target
@@ -99,6 +100,7 @@ if __name__ == "__main__":
     backend = Backend(target=find_target(), threads=2)
     found = {name: digest(network_of(name), threads=2, rows=33) for name in DIGESTS}
     found |= {precision: known_answer(precision, backend) for precision in KNOWN_ANSWERS}
-    equal = found == DIGESTS | KNOWN_ANSWERS
+    found["adapters"] = adapters.known_answer(backend.target)
+    equal = found == DIGESTS | KNOWN_ANSWERS | {"adapters": adapters.KNOWN_ANSWER}
     sys.stdout.write(f"{platform.machine()} {backend.target.cpu}: {'equal' if equal else 'DIFFERENT'}\n{found}\n")
     sys.exit(not equal)

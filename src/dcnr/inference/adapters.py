@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
+from typing import Final
 
 import numpy as np
 
@@ -14,10 +17,13 @@ from dcnr.kernels.adapters import expand_owned, shrink_owned
 from dcnr.kernels.binding import NDArray, aligned, blocks
 from dcnr.kernels.language import LANES
 from dcnr.kernels.matrix import Parameter, read_rows
-from dcnr.kernels.program import Operation
+from dcnr.kernels.program import Operation, programs
 from dcnr.kernels.target import Target
 from dcnr.model.declarations import AdapterPart
 from dcnr.model.network import Network
+
+KNOWN_ANSWER: Final = "774073e823e1"
+"""Digest of the known-answer test of the adapters' kernels. The serving class of GGUF weights stands for it, so it never changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +84,18 @@ def adapter_operations(
             }
             yield site.after, shrink_owned.bind(target, **common, x=site.x, matrix=pair.a)
             yield site.after, expand_owned.bind(target, **common, matrix=pair.b, y=y)
+
+
+@cache
+def known_answer(target: Target) -> str:
+    """Returns the digest of a fixed adapter's products, with sizes that leave partial chunks."""
+    numbers = np.frombuffer(hashlib.shake_128(b"DCNR").digest(4 * 288), np.int8).reshape(4, 288) / np.float32(7)
+    a, x, y = (row[:210].reshape(3, 70) for row in numbers[:3])
+    pair = ServedPair(AdapterPart("", "", 0, 70, 70), a, numbers[3].reshape(3, 3, LANES))
+    site = AdapterSite(VNodeId(""), {"": 0}, x, y, 0)
+    operations = adapter_operations({site.vnode: [pair]}, [site], np.array([1, 0, 1], np.int64), 1, target)
+    programs([operation for _, operation in operations], len(x), 1, target)[0](len(x))
+    return hashlib.sha256(y.tobytes()).hexdigest()[:12]
 
 
 def _without_kernels(pair: ServedPair, x: NDArray, y: NDArray, owners: NDArray, owner: int) -> Operation:

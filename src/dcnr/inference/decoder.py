@@ -12,7 +12,7 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.inference.adapters import ServedAdapter, adapter_operations
+from dcnr.inference.adapters import KNOWN_ANSWER, ServedAdapter, adapter_operations, known_answer
 from dcnr.inference.compiler import MAX_TOKENS, Backend, Compiler, Weights
 from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import add_layer, is_view
@@ -140,7 +140,10 @@ class Decoder:
     # --- adapters --------------------------------------------------------------------------------------------
 
     def add_adapter(self, number: int, adapter: ServedAdapter) -> None:
-        """Makes an adapter available to :meth:`step`. Number 0 applies by default. Raises :class:`ComputeError` if it does not fit."""
+        """Makes an adapter available to :meth:`step`. Number 0 applies by default. Raises :class:`ComputeError` if it does not fit, or
+        if its kernels compute wrongly on this machine."""
+        if adapter and (target := self.backend.target) is not None and known_answer(target) != KNOWN_ANSWER:
+            raise ComputeError(f"the kernels of adapters fail their known-answer test on this CPU ({target.cpu})")
         self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, self.backend.target)]
         self._programs.clear()
 
