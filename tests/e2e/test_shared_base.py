@@ -25,7 +25,6 @@ from tests.gguf_releases import BASE, DEFINITION, WRITTEN
 from tests.huggingface.test_adapters import Q, adapter_folder
 from tests.waiting import until
 
-pytestmark = pytest.mark.trial
 NAMES = "base", "a", "b"
 NEEDS = memory(rewritten(WRITTEN, SERVING), "gguf", LIMITS)
 
@@ -53,6 +52,7 @@ def mapping(folder):
     return found
 
 
+@pytest.mark.trial
 async def test_releases_share_a_process_fail_over_and_are_split(tmp_path):
     room = NEEDS.fixed + NEEDS.least
     with LocalNetwork(tmp_path / "network", 2, 1, memory_bytes=room - 1) as local:
@@ -85,6 +85,7 @@ async def test_releases_share_a_process_fail_over_and_are_split(tmp_path):
                 assert found[:20] == before[:20]
 
 
+@pytest.mark.trial(long=True)
 async def test_a_wrong_response_of_an_adapter_is_proven(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
     with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: "responses"}) as local:
