@@ -178,6 +178,14 @@ def test_more_end_tokens_than_keys_are_exported_by_their_names():
     assert exported(parts, VOCAB).items() >= keys(eos_token_id=2, eot_token_id=0).items()
 
 
+def test_ollamas_llama_3_needs_no_pre_tokenizer():
+    words = list(byte_level()["tokenizer.ggml.tokens"])
+    words += [*(f"<{number}>" for number in range(VOCAB, 128_009)), "<|eot_id|>"]
+    parts = read_text(byte_level() | keys(pre="default", tokens=words, token_type=[]), len(words))
+    assert json.loads(parts.tokenizer)["model"]["ignore_merges"]
+    assert 128_009 in parts.generation["eos_token_id"]
+
+
 def test_named_templates_and_sampling_defaults():
     sampling = {"temp": 0.6000000238418579, "top_k": 20, "top_p": float("nan"), "min_p": "0", "penalty_repeat": -1.0}
     metadata = {f"general.sampling.{key}": value for key, value in sampling.items()} | keys(add_eos_token=True)

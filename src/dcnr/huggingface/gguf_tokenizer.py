@@ -23,12 +23,14 @@ from dcnr.inference.chat.templates import PLAIN
 from dcnr.protocol.inference import RANGES
 from dcnr.session.release import TOKENIZER_CONFIG
 
-_SQUARED_LENGTHS_MOST = 1 << 27
-"""Limit on the sum of the tokens' squared lengths, which bounds the time to derive merges. Real vocabularies stay below a fifth of it."""
+_SQUARED_LENGTHS_MOST = 1 << 26
+"""Limit on the sum of the tokens' squared lengths, which bounds the time to derive merges. Command R reaches a quarter of it."""
 _MERGES_MOST = 1 << 20
-"""Limit on the merges, each of which takes some hundred bytes in every process that tokenizes. Gemma has about 600,000."""
+"""Limit on the merges, each of which takes some hundred bytes in every process that tokenizes. Gemma has about 515,000."""
 _ADDED_MOST = 1 << 15
 """Limit on the tokens that are searched for in every prompt. Gemma 3 has about 6,400."""
+_LLAMA3_EOT = 128_009
+"""The id by which Ollama recognizes its own early files of Llama 3, which name no pre-tokenizer."""
 _NAMED = {"bos": "bos_token", "eos": "eos_token", "unknown": "unk_token", "padding": "pad_token"}
 _END_KEYS = (*table.END_KEYS, "fim_pad", "fim_rep", "fim_sep")
 _SENTENCEPIECE_IDS = {"unknown": 0, "bos": 1, "eos": 2}
@@ -52,7 +54,7 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
     model = _value(metadata, "model", "")
     if model not in ("gpt2", "llama"):
         raise _invalid("model", _shown(model), "gpt2 (byte-level BPE) or llama (SentencePiece)")
-    pre = _pre_tokenizer(_value(metadata, "pre", "")) if model == "gpt2" else None
+    pre = _pre_tokenizer(metadata) if model == "gpt2" else None
     words, added = _vocabulary(metadata, vocab)
     ids = {word: number for number, word in enumerate(words)}
     given = {key: _value(metadata, f"{key}_token_id", -1) for key in (*_NAMED, *_END_KEYS)}
@@ -122,7 +124,10 @@ def _array(metadata: Mapping[str, Any], key: str, *types: type, length: int | No
     return values
 
 
-def _pre_tokenizer(name: str) -> table.PreTokenizer:
+def _pre_tokenizer(metadata: Mapping[str, Any]) -> table.PreTokenizer:
+    name = _value(metadata, "pre", "")
+    if name in ("", "default") and _array(metadata, "tokens", str)[_LLAMA3_EOT:][:1] == ["<|eot_id|>"]:
+        name = "llama-bpe"
     for row in table.PRE_TOKENIZERS:
         if name in row.names.split():
             return row
