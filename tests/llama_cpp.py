@@ -31,10 +31,10 @@ def tokens(file, text):
     return json.loads(done.stdout)
 
 
-def tokens_and_logits(file, prompt):
+def tokens_and_logits(file, prompt, *options):
     """Returns the tokens of a prompt, and the logits [tokens, vocab] after each."""
     output = file.with_name("results.gguf")
-    command = [program("llama-results"), "-m", file, "-p", prompt, "-o", output, "-t", "1", "-c", "256"]
+    command = [program("llama-results"), "-m", file, "-p", prompt, "-o", output, "-t", "1", "-c", "256", *options]
     done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     assert done.returncode == 0, done.stderr
     results = {tensor.name: np.array(tensor.data) for tensor in gguf.GGUFReader(output).tensors}

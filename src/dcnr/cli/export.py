@@ -146,18 +146,28 @@ def export_gguf(
     name: NameArgument,
     file: Annotated[Path, typer.Argument(metavar="FILE.gguf", help="The new file.")],
     dtype: Annotated[
-        Literal["f16", "q8_0"],
-        typer.Option("--dtype", case_sensitive=False, help="The type of the matrices. q8_0 has about half the size."),
-    ] = "f16",
+        Literal["f16", "q8_0"] | None,
+        typer.Option(
+            "--dtype",
+            case_sensitive=False,
+            help="The type of the matrices; implies --merge. Default: f16. q8_0 has about half the size.",
+        ),
+    ] = None,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="Merge a LoRA adapter also into a GGUF base, and write the complete model.")
+    ] = False,
     force: ForceOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
     """Write a model for llama.cpp and Ollama.
 
-    The file includes the tokenizer, chat template, stop tokens and sampling defaults. A LoRA adapter is merged into its base.
-    FILE.Modelfile, beside it, is for `ollama create`. What llama.cpp cannot represent is refused.
+    The file includes the tokenizer, chat template, stop tokens and sampling defaults. FILE.Modelfile, beside it, is for `ollama create`.
+    What llama.cpp cannot represent is refused.
+
+    A LoRA adapter whose base was imported from a GGUF file is written alone, for llama.cpp's --lora. Any other is merged into its base.
     """
+    from dcnr.model.analysis import analyse
     from dcnr.roles.pretrained import save_gguf
 
     _check_target(file, ".gguf", force)
@@ -168,12 +178,15 @@ def export_gguf(
         raise UsageError("export-gguf needs the package gguf: pip install 'dcnr[gguf]'")
     with open_client(network) as net, progress_bar() as progress, _naming(file):
         weights = net.weights(name)
-        remarks = save_gguf(weights, file, modelfile, dtype, progress)
+        base = None if merge or dtype or not analyse(weights.definition).gguf else weights.base
+        remarks = save_gguf(weights, file, modelfile, None if base else dtype or "f16", progress)
     for remark in remarks:
         warn(remark)
-    facts, line = _written(file, weights, dtype)
+    facts, line = _written(file, weights, "f32" if base else dtype or "f16")
+    if base is not None:
+        line += f"; a LoRA adapter for {base.origin.get('file', base.name)} (--merge writes a complete model)"
     beside = str(modelfile) if modelfile.exists() else None
-    facts |= {"modelfile": beside, "warnings": remarks}
+    facts |= {"adapter_for": base and base.name, "modelfile": beside, "warnings": remarks}
     print_result(json, facts, line + f"; for Ollama: {beside}" * bool(beside))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ from dcnr.huggingface.exporting import (
     write_json,
     write_tokenizer,
 )
-from dcnr.huggingface.families import tensors
+from dcnr.huggingface.families import TensorMap, tensors
 from dcnr.huggingface.hub import OnHub
 from dcnr.huggingface.importing import ModelDescription, weight_object
 from dcnr.huggingface.model_card import Provenance
@@ -49,7 +49,7 @@ _TENSOR = re.compile(rf"{re.escape(_PREFIX)}(.+)\.lora_([AB])\.weight")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Module:
-    """A linear layer of ``transformers`` that has a LoRA adapter, with a weight of the shape [rows, columns]."""
+    """A linear layer of an exported model that has a LoRA adapter, with a weight of the shape [rows, columns]."""
 
     adapter: VNodeId
     rows: int
@@ -57,11 +57,20 @@ class _Module:
     targets: Mapping[str, slice]
     """The rows of the module that each of its LoRA targets has."""
 
+    def matrices(self, parameters: Mapping[str, Array], rank: int) -> tuple[Array, Array]:
+        """Returns A and B from the adapter VNode's parameters. Several targets get the sum of their ranks, and a block-diagonal B."""
+        b = np.zeros((self.rows, len(self.targets) * rank), np.float32)
+        for number, (target, rows) in enumerate(self.targets.items()):
+            b[rows, number * rank : (number + 1) * rank] = widened(parameters[f"{target}.b"]).T
+        return np.concatenate([widened(parameters[f"{target}.a"]) for target in self.targets]), b
 
-def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Module]:
-    """Returns the modules that ``lora`` adapts, by their names in ``transformers``."""
-    adapters, modules = rewritten(network, [lora]).adapters, {}
-    for tensor in tensors(match.family, match.written):
+
+def adapted_tensors(
+    network: Network, match: FamilyMatch, lora: LoRA, mappings: Iterable[TensorMap]
+) -> Iterator[tuple[str, _Module]]:
+    """Yields the name and the module of each tensor among ``mappings`` that ``lora`` adapts."""
+    adapters = rewritten(network, [lora]).adapters
+    for tensor in mappings:
         if (adapter := adapters.get(match.nodes[tensor.vnode])) is None:
             continue
         at = {(part.matrix, part.first): part for part in adapter.parts}
@@ -71,9 +80,13 @@ def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Mod
                 targets[part.target], columns = slice(row, row + rows), part.columns
             row += rows
         if targets:
-            name = f"{match.family.prefix}.{tensor.name.removesuffix('.weight')}"
-            modules[name] = _Module(adapter=adapter.vnode, rows=row, columns=columns, targets=targets)
-    return modules
+            yield tensor.name, _Module(adapter=adapter.vnode, rows=row, columns=columns, targets=targets)
+
+
+def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Module]:
+    """Returns the modules that ``lora`` adapts, by their names in ``transformers``."""
+    adapted = adapted_tensors(network, match, lora, tensors(match.family, match.written))
+    return {f"{match.family.prefix}.{name.removesuffix('.weight')}": module for name, module in adapted}
 
 
 # --- export ------------------------------------------------------------------------------------------------
@@ -100,13 +113,8 @@ def write_adapter(
     arrays: dict[str, Array] = {}
     widths: dict[str, int] = {}
     for name, module in modules.items():
-        own = weights(module.adapter)
-        # Several targets are one adapter of the sum of their ranks, with a block-diagonal B.
-        b = np.zeros((module.rows, len(module.targets) * lora.rank), np.float32)
-        for number, (target, rows) in enumerate(module.targets.items()):
-            b[rows, number * lora.rank : (number + 1) * lora.rank] = widened(own[f"{target}.b"]).T
-        arrays[f"{_PREFIX}{name}.lora_A.weight"] = np.concatenate([widened(own[f"{t}.a"]) for t in module.targets])
-        arrays[f"{_PREFIX}{name}.lora_B.weight"] = b
+        a, b = module.matrices(weights(module.adapter), lora.rank)
+        arrays |= {f"{_PREFIX}{name}.lora_A.weight": a, f"{_PREFIX}{name}.lora_B.weight": b}
         parent, last = name.split(".")[-2:]
         # In GPT-2, the attention and the feed-forward network both have a `c_proj`.
         widths[f"{parent}.{last}" if last == "c_proj" else last] = len(module.targets)
@@ -114,11 +122,13 @@ def write_adapter(
     write_tokenizer(folder, tokenizer, chat_template, generation or {}, match.written.positions)
     write_card(folder, provenance, licence, library="peft")
     alpha = int(lora.alpha) if lora.alpha == int(lora.alpha) else lora.alpha
+    # transformers cannot load a repository of GGUF files, so the name is that of the release, whose export it can load.
+    origin = {} if base is None or network.gguf else base.origin
     config = {
         "peft_type": "LORA",
         "task_type": "CAUSAL_LM",
-        "base_model_name_or_path": None if base is None else base.origin.get("hub", base.name),
-        "revision": None if base is None else base.origin.get("revision"),
+        "base_model_name_or_path": None if base is None else origin.get("hub", base.name),
+        "revision": origin.get("revision"),
         "r": lora.rank,
         "lora_alpha": alpha,
         "rank_pattern": {name: width * lora.rank for name, width in widths.items() if width > 1},

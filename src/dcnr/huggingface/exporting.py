@@ -157,7 +157,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
             differences = list(_differences(actual, written))
         except InvalidNetwork as error:
             written, differences = actual, list(error.problems)
-        if not keeps_tokens(family.model_type, tokenizer):
+        if not keeps_tokens(family.model_type, tokenizer, from_gguf=network.gguf):
             differences.append(
                 "found another tokenizer than the one that transformers uses for all models of this family"
             )

@@ -1,10 +1,10 @@
-"""Writes a decoder as a GGUF file for llama.cpp: its hyperparameters and tensors. :mod:`.gguf_text` has the metadata about text."""
+"""Writes a decoder or its LoRA adapter as a GGUF file for llama.cpp: its hyperparameters and tensors. :mod:`.gguf_text` has the metadata about text."""
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import groupby
@@ -14,12 +14,14 @@ import gguf
 import numpy as np
 
 from dcnr.errors import InvalidData, InvalidNetwork
+from dcnr.huggingface.adapters import adapted_tensors
 from dcnr.huggingface.decoder import DecoderSpec, usual_scale
 from dcnr.huggingface.exporting import file_tensor, match_family
 from dcnr.huggingface.families import TensorMap, layer_kinds
 from dcnr.huggingface.gguf_layout import NAMES, ROPE_FACTORS, gguf_tensors, reordered, rope_factors, score_size
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
+from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.runtime.tensors import widened
 
@@ -51,12 +53,12 @@ class GgufModel:
     """A model as llama.cpp computes it. ``dtype``: ``f16`` or ``q8_0``. Raises :class:`InvalidNetwork` if llama.cpp cannot compute it."""
 
     def __init__(self, network: Network, dtype: str) -> None:
-        match = match_family(network, b"")
+        self._network, self._match = network, (match := match_family(network, b""))
         self.architecture = match.family.gguf
         self.remarks: list[str] = []
         """Differences from DCNR that the user should know."""
         self.spec = self._checked(match.written)
-        self._type, self._nodes = {"f16": _Type.F16, "q8_0": _Type.Q8_0}[dtype], match.nodes
+        self._type = {"f16": _Type.F16, "q8_0": _Type.Q8_0}[dtype]
         self._hyperparameters = _hyperparameters(self.architecture, self.spec)
         if "attention.sliding_window_pattern" in self._hyperparameters:
             self.remarks.append(
@@ -92,7 +94,7 @@ class GgufModel:
         return shorter
 
     def _planned(self, network: Network, source: TensorMap) -> _Tensor:
-        shapes = {one.name: one.shape for one in network.vnodes[self._nodes[source.vnode]].parameters}
+        shapes = {one.name: one.shape for one in network.vnodes[self._match.nodes[source.vnode]].parameters}
         shape = (sum(rows for _, _, rows in source.parts), *shapes.get(source.parts[0][0], ())[1:])
         # llama.cpp needs norms, biases and position embeddings in float32.
         matrix = len(shape) == 2 and not source.name.startswith(NAMES["positions"])
@@ -112,14 +114,37 @@ class GgufModel:
             **{f"{self.architecture}.{key}": value for key, value in self._hyperparameters.items()},
             **metadata,
         }
+        self._begin(file, header, constants, self._tensors)
+        for vnode, group in groupby(self._tensors, lambda tensor: tensor.source.vnode):
+            parameters = weights(self._match.nodes[vnode])
+            for tensor in group:
+                array = self._adapted(tensor.name, file_tensor(tensor.source, parameters))
+                _write_tensor(file, tensor.name, tensor.type, array)
+
+    def write_adapter(
+        self, file: BinaryIO, lora: LoRA, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata
+    ) -> None:
+        """Like :meth:`write`, but only a LoRA adapter of the model, in float32. ``weights`` returns the parameters of an adapter VNode."""
+        if self.architecture in ("qwen3", "gemma3"):
+            self.remarks.append(f"use llama.cpp or --merge: Ollama 0.24 applies no adapter to {self.architecture}")
+        arrays, mappings = {}, (tensor.source for tensor in self._tensors)
+        for name, module in adapted_tensors(self._network, self._match, lora, mappings):
+            a, b = module.matrices(weights(module.adapter), lora.rank)
+            # llama.cpp divides alpha by each tensor's own rank, which is the sum of those of its targets.
+            arrays |= {f"{name}.lora_a": a, f"{name}.lora_b": self._adapted(name, b * len(module.targets))}
+        header = {"general.type": "adapter", "adapter.type": "lora", "adapter.lora.alpha": lora.alpha}
+        self._begin(file, header | metadata, arrays, ())
+
+    def _begin(self, file: BinaryIO, header: Metadata, floats: Mapping[str, Array], later: Iterable[_Tensor]) -> None:
+        """Write the header and the float32 tensors ``floats``. The data of the tensors ``later`` has to follow."""
         # The library only writes the header: its errors for tensors do not say that the disk is full.
         with closing(gguf.GGUFWriter(file.name, self.architecture)) as writer:
             for key, value in header.items():
                 kind = gguf.GGUFValueType.UINT32 if type(value) is int else gguf.GGUFValueType.get_type(value)
                 writer.add_key_value(key, value, kind)
-            for name, array in constants.items():
+            for name, array in floats.items():
                 writer.add_tensor_info(name, array.shape, array.dtype, array.nbytes)
-            for tensor in self._tensors:
+            for tensor in later:
                 size = math.prod(gguf.quant_shape_to_byte_shape(tensor.shape, tensor.type))
                 writer.add_tensor_info(tensor.name, tensor.shape, np.dtype(np.float32), size, tensor.type)
             writer.write_header_to_file()
@@ -127,22 +152,16 @@ class GgufModel:
             writer.write_ti_data_to_file()
         file.seek(0, os.SEEK_END)
         _align(file)
-        for array in constants.values():
-            file.write(array.tobytes())
-            _align(file)
-        for vnode, group in groupby(self._tensors, lambda tensor: tensor.source.vnode):
-            parameters = weights(self._nodes[vnode])
-            for tensor in group:
-                file.writelines(_encoded(tensor, self._adapted(tensor, file_tensor(tensor.source, parameters))))
-                _align(file)
+        for name, array in floats.items():
+            _write_tensor(file, name, _Type.F32, array)
 
-    def _adapted(self, tensor: _Tensor, array: Array) -> Array:
-        """Returns a tensor with which llama.cpp's attention gives the same result as DCNR's."""
+    def _adapted(self, name: str, array: Array) -> Array:
+        """Returns a tensor, or the matrix B of its adapter, with which llama.cpp's attention gives the same result as DCNR's."""
         spec = self.spec
-        if not tensor.name.startswith("blk."):
+        if not name.startswith("blk."):
             return array
-        _, block, part, _ = tensor.name.split(".")
-        array = reordered(self.architecture, tensor.name, array, spec.head_dim, to_file=True)
+        _, block, part, _ = name.split(".")
+        array = reordered(self.architecture, name, array, spec.head_dim, to_file=True)
         layer = spec.layers[int(block)]
         factor = layer.scale / usual_scale(score_size(self.architecture, spec), layer.rope)
         if part in (("attn_q_norm",) if spec.qk_norm else ("attn_q", "attn_qkv")) and not math.isclose(factor, 1):
@@ -156,18 +175,16 @@ def _align(file: BinaryIO) -> None:
     file.write(bytes(-file.tell() % gguf.GGUF_DEFAULT_ALIGNMENT))
 
 
-def _encoded(tensor: _Tensor, array: Array) -> Iterator[bytes]:
-    rows = max(1, _CHUNK_VALUES // math.prod(tensor.shape[1:]))
+def _write_tensor(file: BinaryIO, name: str, kind: gguf.GGMLQuantizationType, array: Array) -> None:
+    rows = max(1, _CHUNK_VALUES // math.prod(array.shape[1:]))
     for first in range(0, len(array), rows):
         chunk = widened(array[first : first + rows])
-        if not (largest := float(np.abs(chunk).max())) <= _LARGEST[tensor.type]:
-            raise InvalidData(
-                f"{tensor.name}: found the magnitude {largest:g}, expected one that {tensor.type.name} can hold"
-            )
+        if not (largest := float(np.abs(chunk).max())) <= _LARGEST[kind]:
+            raise InvalidData(f"{name}: found the magnitude {largest:g}, expected one that {kind.name} can hold")
         # The reciprocal of a subnormal scale overflows. That scale is stored as 0.
         with np.errstate(over="ignore", invalid="ignore"):
-            data = gguf.quantize(chunk, tensor.type).tobytes()
-        yield data
+            file.write(gguf.quantize(chunk, kind).tobytes())
+    _align(file)
 
 
 def _hyperparameters(architecture: str, spec: DecoderSpec) -> Metadata:

@@ -29,6 +29,7 @@ from dcnr.huggingface.tokenizer_files import exported, token_ids
 from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.special_tokens import END_OF_TURN, steps
+from dcnr.session.release import Release
 
 _SENTENCEPIECE: Mapping[tuple[str, ...], str] = {
     (f"Replace   {SPACE}", "byte_fallback"): "never",
@@ -114,10 +115,11 @@ class GgufText:
             **{f"general.sampling.{key}": value for key, value in self._sampling.items()},
         }
 
-    def modelfile(self, file_name: str) -> str | None:
-        """Returns the Modelfile for the GGUF file of this name, or ``None`` if Ollama cannot represent the chat template."""
+    def modelfile(self, file_name: str, base: Release | None = None) -> str | None:
+        """Returns the Modelfile for the GGUF file of this name, or ``None`` if Ollama cannot represent the chat template. With a ``base``,
+        the file is an adapter for it."""
         parameters = {_OLLAMA_PARAMETERS.get(key, key): value for key, value in self._sampling.items()}
-        return modelfile(file_name, self._probes, self._stops, parameters)
+        return modelfile(file_name, self._probes, self._stops, parameters, base)
 
     def _vocabulary(self, document: Mapping[str, Any], ids: Mapping[str, int], vocab: int) -> tuple[Metadata, str]:
         """Returns the metadata of the tokens, and where the tokenizer inserts a space (:data:`_SENTENCEPIECE`)."""
@@ -132,7 +134,7 @@ class GgufText:
         if found not in _BYTE_LEVEL and found not in _SENTENCEPIECE:
             raise refusal(
                 f"a tokenizer with the steps [{', '.join(found)}]",
-                "those of GPT-2, StarCoder, Qwen 2, Llama 2, Llama 3, Tekken or Gemma",
+                "those of GPT-2, StarCoder, Qwen 2, Llama 2, Llama 3, Tekken, DeepSeek Coder or Gemma",
             )
         if (size := max(ids.values()) + 1) > vocab:
             raise refusal(f"a tokenizer with {size:,} tokens", f"at most the model's {vocab:,}")

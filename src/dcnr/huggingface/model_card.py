@@ -55,12 +55,17 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         facts["Continues the adapter"] = _code(origin["base"])
     if base is not None and (source := origin.get("hub") or origin.get("folder")):
         facts["Imported from"] = _code(source)
+    if "gguf" in (imported := origin if base is None else base.origin):
+        file = _code(imported.get("file", imported["gguf"]))
+        facts["Base weights"] = (
+            f"those of the GGUF model {file} in {_code(imported.get('quantization', '?'))}, as `dcnr model export-hf` dequantizes them"
+        )
     facts["License"] = _code(licence) if licence else "not known"
     if "data" in origin:
         facts["Data"] = f"{_code(origin['data'])}, {_code(origin.get('examples', '?'))} training examples"
     if lora is not None:
         facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
-    if precision := base_precision_of(origin):
+    if (precision := base_precision_of(origin)) and "gguf" not in imported:
         facts["Base precision in training"] = precision
     if "step" in origin:
         facts["Steps trained"] = _code(origin["step"])

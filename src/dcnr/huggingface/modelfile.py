@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from dcnr.errors import UsageError
 from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.session.release import Release
 
 _SYSTEM = "DcnrSystem"
 _TURNS = [f"DcnrTurn{number}" for number in range(5)]
@@ -35,17 +36,30 @@ def render_probes(template: str, named: Mapping[str, str]) -> list[str | UsageEr
 
 
 def modelfile(
-    file_name: str, probes: Sequence[str | UsageError], stops: Sequence[str], parameters: Mapping[str, float]
+    file_name: str,
+    probes: Sequence[str | UsageError],
+    stops: Sequence[str],
+    parameters: Mapping[str, float],
+    base: Release | None,
 ) -> str | None:
-    """Returns a Modelfile, or ``None`` if the results of :func:`render_probes` have no form that it can express."""
+    """Returns a Modelfile, or ``None`` if the results of :func:`render_probes` have no form that it can express. ``base``: the release,
+    imported from a GGUF file, for which the file is an adapter."""
     if (template := _go_template(probes)) is None:
         return None
-    lines = [f"FROM ./{file_name}", f'TEMPLATE """{template}"""']
+    lines = [f"FROM ./{file_name}"] if base is None else [f"FROM {_source(base)}", f"ADAPTER ./{file_name}"]
+    lines.append(f'TEMPLATE """{template}"""')
     # Values have no escapes. An end token that cannot be quoted still ends an answer, by its id in the GGUF file.
     quotable = (stop for stop in stops if '"' not in stop and stop.replace("\n", "").isprintable())
     lines += [f'PARAMETER stop "{stop}"' for stop in quotable]
     lines += [f"PARAMETER {name} {value}" for name, value in parameters.items()]
     return "\n".join(lines) + "\n"
+
+
+def _source(base: Release) -> str:
+    """Returns the name under which Ollama finds the file of an imported release. A local file has to be beside the Modelfile."""
+    origin = base.origin
+    name = f"hf.co/{origin.get('gguf')}" if "hub" in origin else f"./{origin.get('file', 'base.gguf')}"
+    return re.sub(r'[^\S ]|"', "_", str(origin.get("ollama", name)))
 
 
 def _go_template(probes: Sequence[str | UsageError]) -> str | None:

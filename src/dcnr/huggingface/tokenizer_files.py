@@ -165,12 +165,13 @@ def _token(value: Any, *, special: bool) -> dict[str, Any]:
 # --- export ------------------------------------------------------------------------------------------------
 
 
-def keeps_tokens(model_type: str, tokenizer: bytes) -> bool:
-    """Whether ``AutoTokenizer`` would follow this ``tokenizer.json`` in the folder of a model of this type."""
+def keeps_tokens(model_type: str, tokenizer: bytes, *, from_gguf: bool = False) -> bool:
+    """Whether ``AutoTokenizer`` would follow this ``tokenizer.json`` in the folder of a model of this type. ``from_gguf``: it may add the
+    normalization to NFC, which the model had before its conversion to GGUF."""
     name = classes.FORCED.get(model_type)
     if not name or not tokenizer:
         return True
-    document = json.loads(tokenizer)
+    document = json.loads(tokenizer) | ({"normalizer": {"type": "NFC"}} if from_gguf else {})
     return classes.suits(name, document) and classes.rebuilt(name, document, {}) == document
 
 

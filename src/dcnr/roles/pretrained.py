@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 
@@ -90,9 +91,10 @@ def save_pretrained(
 
 
 def save_gguf(
-    weights: Weights, file: Path, modelfile: Path, dtype: str, on_progress: Progress | None = None
+    weights: Weights, file: Path, modelfile: Path, dtype: str | None, on_progress: Progress | None = None
 ) -> list[str]:
     """Write a model, with its adapter merged, as a GGUF file in ``f16`` or ``q8_0``, and a Modelfile in the same folder. Returns warnings.
+    Without a ``dtype``, the file has only the adapter, for the GGUF file from which its base was imported.
 
     Raises :class:`~dcnr.errors.InvalidNetwork` or :class:`~dcnr.errors.InvalidData` with what llama.cpp cannot represent, and ``OSError``.
     Existing files are then unchanged.
@@ -101,23 +103,40 @@ def save_gguf(
     from dcnr.huggingface.gguf_text import GgufText
     from dcnr.runtime.durable import replacing
 
-    model = GgufModel(analyse(weights.definition), dtype)
-    text = GgufText(
-        weights.tokenizer, weights.chat_template, weights.generation, model.spec.vocab, model.spec.positions
-    )
+    model = GgufModel(analyse(weights.definition), dtype or "f16")
     # llama.cpp changes the tokenizer of every model whose name contains "phi3".
     about = {"general.name": re.sub("(?i)(?<=phi)-?(?=3)", " ", weights.name), "general.license": weights.licence}
-    remarks, directives = [*model.remarks, *text.remarks], text.modelfile(file.name)
-    with ExitStack() as files, reading(weights, on_progress) as read:
+    about = {key: value for key, value in about.items() if value}
+    base, remarks = None if dtype else weights.base, model.remarks
+    directives, obstacle = None, "Ollama cannot represent a chat template whose turns differ in form"
+    try:
+        text = GgufText(
+            weights.tokenizer, weights.chat_template, weights.generation, model.spec.vocab, model.spec.positions
+        )
+        directives = text.modelfile(file.name, base)
+    except InvalidNetwork as error:
+        if dtype is not None:  # For an adapter, only the Modelfile needs it.
+            raise
+        obstacle = error.problems[0]
+    if base is not None and (not base.chat_template or base.chat_template != weights.chat_template):
+        remarks.append(
+            "llama.cpp takes the chat template from the base's file, which lacks this one: --merge includes it"
+        )
+    with ExitStack() as files:
         if directives is not None:
             beside = files.enter_context(replacing(modelfile, durable=True))
             beside.write(directives.encode())
             beside.flush()
         stream = files.enter_context(replacing(file, durable=True))
-        model.write(stream, read, {key: value for key, value in about.items() if value} | text.metadata)
+        if dtype is None:
+            assert weights.lora is not None
+            model.write_adapter(stream, weights.lora, weights.read_adapter, about)
+        else:
+            remarks += text.remarks
+            model.write(stream, files.enter_context(reading(weights, on_progress)), about | text.metadata)
     if directives is None:
         modelfile.unlink(missing_ok=True)
-        remarks.append("no Modelfile is written: Ollama cannot represent a chat template whose turns differ in form")
+        remarks.append(f"no Modelfile is written: {obstacle}")
     return remarks
 
 
