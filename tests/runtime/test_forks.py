@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(not can_fork(), reason="this system has no descr
 
 # A module that is run in the forked processes. `show` prints what it sees, `end` ends as it is told, `wait` waits for its input to close.
 MODULE = """
-import json, os, signal, sys
+import atexit, json, os, signal, sys, threading
 def main():
     match sys.argv[1:]:
         case ["show", name]:
@@ -29,6 +29,11 @@ def main():
             print("to the log", file=sys.stderr)
         case ["end", code]:
             sys.exit(int(code))
+        case ["leave", what]:
+            atexit.register(print, "handler", end="")
+            if what == "thread":
+                threading.Thread(target=lambda: (threading.main_thread().join(), print("thread"))).start()
+            sys.exit("message" if what == "message" else 0)
         case ["again", name]:
             from dcnr.runtime.forks import FORK_SERVERS
             os.environ[name] = "inner"
@@ -108,6 +113,19 @@ def test_how_a_process_ended_is_known(servers: ForkServers, folder: Path) -> Non
     assert end(process) == -signal.SIGTERM
     process.kill()  # It has ended, so nothing happens.
     assert process.returncode == -signal.SIGTERM
+
+
+@pytest.mark.parametrize(
+    ("what", "expected"),
+    [
+        ("nothing", (b"handler", 0, "")),
+        ("thread", (b"thread\nhandler", 0, "")),
+        ("message", (b"handler", 1, "message\n")),
+    ],
+)
+def test_a_forked_process_ends_like_a_program(servers, folder, what, expected):
+    process = start(servers, folder, "leave", what)
+    assert (process.stdout.read(), end(process), (folder / "log").read_text()) == expected
 
 
 def test_after_a_killed_server_its_processes_go_on_and_new_ones_start(folder: Path) -> None:

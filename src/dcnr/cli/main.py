@@ -207,12 +207,17 @@ def main() -> None:
 def _end_at_once() -> NoReturn:
     """Exits after Ctrl-C without finalizing the interpreter, which can take seconds on a busy machine while threads still compute."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C would leave temporary folders.
-    atexit._run_exitfuncs()  # Deletes them.
+    exit_without_finalizing(EXIT_INTERRUPTED)
+
+
+def exit_without_finalizing(code: int) -> NoReturn:
+    """Runs the exit handlers, which delete temporary folders, flushes the standard streams, and exits without unloading the modules."""
+    atexit._run_exitfuncs()
     for stream in (sys.stdout, sys.stderr):
         if stream is not None:
             with contextlib.suppress(OSError, ValueError):  # Its reader may have ended too.
                 stream.flush()
-    os._exit(EXIT_INTERRUPTED)
+    os._exit(code)
 
 
 def _terminated(number: int, frame: object) -> None:

@@ -15,10 +15,11 @@ import os
 import signal
 import socket
 import sys
+import threading
 from dataclasses import dataclass
 from selectors import EVENT_READ, DefaultSelector
 
-from dcnr.cli.main import parser
+from dcnr.cli.main import exit_without_finalizing, parser
 from dcnr.compute.environment import measure_kernels, prepare
 from dcnr.errors import DCNRError
 from dcnr.runtime.children import command
@@ -87,7 +88,13 @@ def main() -> None:
     sys.argv = [request.module, *request.arguments]
     sys.orig_argv = command(*sys.argv)
     setproctitle(" ".join(sys.orig_argv))
-    sys.exit(importlib.import_module(request.module).main())
+    try:
+        sys.exit(importlib.import_module(request.module).main())
+    except SystemExit as end:
+        if not isinstance(end.code, int | None) or any(not each.daemon for each in threading.enumerate()[1:]):
+            raise  # Python prints the message, and waits for the threads.
+        # Unloading the modules would first copy all their shared pages, which takes a third of a second with torch.
+        exit_without_finalizing(end.code or 0)
 
 
 def load_orchestrator() -> None:
