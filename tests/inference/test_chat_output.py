@@ -4,6 +4,8 @@ import json
 import random
 import re
 from dataclasses import replace
+from functools import cache, lru_cache
+from itertools import accumulate
 
 import numpy as np
 import pytest
@@ -35,15 +37,23 @@ def parsed(output, pieces):
     return Parsed("".join(p.reasoning for p in parts), "".join(p.content for p in parts), parts[-1].calls)
 
 
+@cache
+def vocabulary_of(special):
+    """The special tokens and the vocabulary. ``special``: whether the markers are such tokens."""
+    tokens = {END: "<|end|>"} | (dict(enumerate(MARKERS, 256)) if special else {})
+    return tokens, Vocabulary(TOKENS, tokens)
+
+
 def matcher_of(output, special, given=()):
-    special = {END: "<|end|>"} | (dict(enumerate(MARKERS, 256)) if special else {})
+    special, vocabulary = vocabulary_of(special)
     constraint = Constraint(grammar=grammar_of(output, special), feature=constraints_feature())
     ask = Ask(
         serving="", token="", prompt=tuple(given), given=len(given), max_tokens=0, sampling=Sampling(), stop=(END,)
     )
-    return GrammarMatcher(Grammar(Vocabulary(TOKENS, special), constraint.grammar), replace(ask, constraint=constraint))
+    return GrammarMatcher(Grammar(vocabulary, constraint.grammar), replace(ask, constraint=constraint))
 
 
+@lru_cache(maxsize=1000)
 def allowed(mask):
     return np.flatnonzero(np.unpackbits(np.frombuffer(mask, np.uint8), bitorder="little")).tolist()
 
@@ -89,14 +99,15 @@ def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(famil
 def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special):
     draw = random.Random(0)
     weights = {**dict.fromkeys(b' \n{["', 20), **dict.fromkeys(range(256, END), 20), END: 10}
+    cumulated = cache(lambda mask: list(accumulate(weights.get(token, 0.2) for token in allowed(mask))))
     base = OutputFormat(reasoning=reasoning, calls=calls, tools=SCHEMAS)
     for output in (replace(base, call_required=True), replace(base, schema=CONTENT, parallel_calls=False), base):
         seen = set()
         for _ in range(25):
             matcher, tokens = matcher_of(output, special), [0]
             while tokens[-1] != END:
-                options = allowed(matcher.next_mask(tokens[-1]))
-                tokens += draw.choices(options, [weights.get(token, 0.2) for token in options])
+                mask = matcher.next_mask(tokens[-1])
+                tokens += draw.choices(allowed(mask), cum_weights=cumulated(mask))
             kept = (
                 token
                 for token in tokens[1:-1]

@@ -6,6 +6,7 @@ request, and an auditor, compute the same masks.
 
 from __future__ import annotations
 
+import os
 import re
 import resource
 import sys
@@ -64,6 +65,19 @@ def _touched_bytes() -> int | None:
     return resource.getrusage(resource.RUSAGE_THREAD).ru_minflt * resource.getpagesize()
 
 
+def _resident_bytes() -> int:
+    """The resident memory of this process. It is read twice per mask, and psutil takes longer for that than llguidance for a simple one."""
+    if sys.platform != "linux":
+        return psutil.Process().memory_info().rss
+    return int(os.pread(_open_statm(os.getpid()), 256, 0).split()[1]) * resource.getpagesize()
+
+
+@cache
+def _open_statm(pid: int) -> int:
+    """A descriptor of this process's memory statistics. ``pid`` is the key of the cache, because a fork needs its own."""
+    return os.open("/proc/self/statm", os.O_RDONLY)
+
+
 class Vocabulary:
     """A tokenizer's tokens in llguidance's trie. Building it takes up to seconds."""
 
@@ -88,7 +102,7 @@ class Grammar:
 
     def __init__(self, vocabulary: Vocabulary, text: str, mask_cpu_s: float = LIMITS.mask_cpu_s) -> None:
         """``mask_cpu_s``: the average time that a token mask may take."""
-        self.size, self._process = vocabulary.size, psutil.Process()
+        self.size = vocabulary.size
         self._mask_cpu_s, self._left_s = mask_cpu_s, LIMITS.grammar_cpu_s
         self.resident_bytes = 0
         """How much the process has grown while it worked on this grammar. llguidance does not report its memory."""
@@ -123,7 +137,7 @@ class Grammar:
 
     def usage(self) -> tuple[float, int]:
         """The CPU time of this thread, and the resident bytes of the process."""
-        return time.thread_time(), self._process.memory_info().rss
+        return time.thread_time(), _resident_bytes()
 
     def _charge_memory(self, before: tuple[float, int]) -> float:
         """Adds the growth since the :meth:`usage` ``before``, and returns the CPU time."""
