@@ -18,7 +18,7 @@ from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
 from tests import durations
 from tests.coroutines import pytest_pyfunc_call
 from tests.s3_server import _server, s3, s3_alone
-from tests.sources import ROOT
+from tests.sources import ROOT, STARTUP
 
 __all__ = ["_server", "pytest_pyfunc_call", "s3", "s3_alone"]
 
@@ -37,7 +37,7 @@ os.environ.update(KMP_DUPLICATE_LIB_OK="True", KMP_INIT_AT_FORK="FALSE", MPLBACK
 # Torch's compilers set this one.
 os.environ.setdefault("TORCHINDUCTOR_CACHE_DIR", os.path.join(tempfile.gettempdir(), f"torchinductor_{os.getuid()}"))
 # Child processes do not import from the current folder, and some of them run modules of the tests.
-os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(ROOT))))
+os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(ROOT), str(STARTUP))))
 # Containers often set this. Then each of the many processes that the tests start would compile all modules again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False

@@ -15,7 +15,6 @@ from dcnr.cli.main import app
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e import off_clock
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
-from tests.sources import ROOT
 
 MONTH_S = 30 * 86400
 STEPS = 16
@@ -36,7 +35,6 @@ def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
     """One orchestrator a month ahead owns the session and is killed, one a month behind takes it over; one PNode's clock
     is ahead, the other's is right, as is the client's."""
     monkeypatch.setattr(LocalNetwork, "main", off_clock.__name__)
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))  # From there, the processes import this package.
     columns, store = text_like_columns(), str(tmp_path / "store")
     monkeypatch.setenv(off_clock.OFF, str(MONTH_S))
     with LocalNetwork(tmp_path / "ahead", 1, store=store) as ahead:
@@ -68,7 +66,6 @@ def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
 
 def test_invites_follow_a_clock_that_is_set_after_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LocalNetwork, "main", off_clock.__name__)
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
     behind = tmp_path / "behind"
     behind.write_bytes(bytes(10))
     monkeypatch.setenv(off_clock.BEHIND, str(behind))

@@ -33,7 +33,7 @@ from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes
 from tests.e2e.test_releases import Half
-from tests.released import SOURCES, unpack
+from tests.released import python_path
 from tests.waiting import until
 
 __all__ = ["processes"]
@@ -51,10 +51,9 @@ ROOM = 1_500_000
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The folder with the package of version 0.3."""
-    unpack(SOURCES["ad64d92"], folder := tmp_path_factory.mktemp("released"))
-    return str(folder / "src")
+def released() -> str:
+    """The ``PYTHONPATH`` of version 0.3."""
+    return python_path("ad64d92")
 
 
 def old_command(released: str, *arguments: object) -> subprocess.CompletedProcess[str]:

@@ -19,7 +19,7 @@ from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
 from tests.e2e.test_misbehaving import found_community, processes
-from tests.released import SOURCES, unpack
+from tests.released import python_path
 from tests.waiting import until
 
 __all__ = ["processes"]
@@ -34,8 +34,7 @@ def files_in(folder: Path) -> dict[Path, bytes]:
 def test_version_0_3_leaves_the_session_and_its_evidence_alone(
     processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    unpack(SOURCES["ad64d92"], tmp_path / "old")
-    old_sources = str(tmp_path / "old" / "src")
+    old_sources = python_path("ad64d92")
     address, invite = found_community(processes, "--test")
     orchestrator = processes._running[0]
     joined = "pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite

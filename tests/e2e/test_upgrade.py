@@ -20,7 +20,7 @@ from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_releases import MODEL, Half
 from tests.inference.test_equal_bits import KNOWN_ANSWERS
-from tests.released import SOURCES, unpack
+from tests.released import python_path
 
 
 @pytest.mark.trial
@@ -38,8 +38,6 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     first: str, later: str, options: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A rolling upgrade: the orchestrator runs each of two released versions, and the network begins with a PNode of each."""
-    for release in {first, later}:
-        unpack(SOURCES[release], tmp_path / release)
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     np.savez(tmp_path / "data.npz", tokens=tokens[:, :-1], targets=tokens[:, 1:])
     model = dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=64, context=16)
@@ -49,7 +47,7 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     @contextmanager
     def of(release: str) -> Iterator[None]:
         with monkeypatch.context() as released:
-            released.setenv("PYTHONPATH", str(tmp_path / release / "src"))
+            released.setenv("PYTHONPATH", python_path(release))
             if release in ("d1bf0d3", "da49331"):  # Version 0.1 has no fork server.
                 released.setattr("dcnr.runtime.forks.can_fork", lambda: False)
             yield
@@ -108,13 +106,12 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     """Starts a process of this version, or with ``old`` one of version 0.2."""
-    unpack(SOURCES["20ec03c"], tmp_path)
     processes = Processes(tmp_path)
 
     def start(role, *arguments, old=False):
         with monkeypatch.context() as patch:
             if old:
-                patch.setenv("PYTHONPATH", str(tmp_path / "src"))
+                patch.setenv("PYTHONPATH", python_path("20ec03c"))
             return processes.start(f"{role}-{old}", role, *arguments, "--listen", "127.0.0.1:0", "--insecure")
 
     yield start

@@ -26,13 +26,17 @@ Of ``ad64d92``, version 0.3.0, which offers everything that the earlier ones did
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import tarfile
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 from dcnr.protocol import messages as m
 from dcnr.transport.grpc.codec import from_proto, parse, proto_class
+from tests.sources import ROOT, STARTUP
 
 FOLDER = Path(__file__).parent
 SURFACE = FOLDER / "surface.txt"
@@ -53,6 +57,18 @@ def unpack(file: Path, folder: Path) -> None:
     with tarfile.open(file) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters.
         archive.extractall(folder)
+
+
+def python_path(release: str) -> str:
+    """The ``PYTHONPATH`` of a release's processes. It is the same in all tests, which therefore share byte code and fork servers."""
+    folder = ROOT / "build" / "released" / release
+    if not folder.exists():
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder.parent) as unpacked:
+            unpack(SOURCES[release], Path(unpacked))
+            with contextlib.suppress(OSError):  # Another worker was faster.
+                Path(unpacked, "src").rename(folder)
+    return os.pathsep.join([str(folder), str(STARTUP)])
 
 
 def requests() -> Iterator[m.CreateSession]:

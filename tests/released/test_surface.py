@@ -23,7 +23,7 @@ from dcnr.cli.main import app
 from dcnr.client import blocking, connect
 from dcnr.config import LIMITS, Limits
 from dcnr.inference.outputs import TokenChunk
-from tests.released import FOLDER, SOURCES, SURFACE, unpack
+from tests.released import FOLDER, SOURCES, SURFACE, python_path
 from tests.sources import SRC
 
 NODE_TYPES = {
@@ -140,16 +140,15 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
 
 @pytest.mark.parametrize("role", ["contributing", "serving"])
 @pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
-def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role, tmp_path) -> None:
+def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role) -> None:
     """The server has the released modules in memory, and finds the child's new file."""
-    unpack(SOURCES[release], tmp_path)
     server = f"""
 import importlib, sys, dcnr.config, dcnr.roles
 dcnr.__path__[:], dcnr.roles.__path__[:] = [{str(SRC / "dcnr")!r}], [{str(SRC / "dcnr" / "roles")!r}]
 sys.orig_argv = [sys.executable, "-c", "print('new interpreter')"]
 importlib.import_module("dcnr.roles.{role}")
 """
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "src")}
+    environment = os.environ | {"PYTHONPATH": python_path(release)}
     assert subprocess.check_output([sys.executable, "-c", server], env=environment, text=True) == "new interpreter\n"
 
 
