@@ -83,6 +83,7 @@ def test_the_command_agrees_with_dcnr_plan(tmp_path, monkeypatch, model):
     assert small["fine_tuning"]["memory_bytes"] == planned["pnodes"][0]["memory_bytes"]
     assert small["serving"]["memory_bytes"] == planned["inference_bytes"]
     assert "with its GGUF weights" in dcnr(*planning).stdout
+    assert "train an adapter with --lora" in dcnr("plan", "model.yaml", "--pnodes", "pnodes.yaml").stderr
     assert wide["serving"]["tokens_per_s"] is None
     text = dcnr("model", "suggest", "--pnodes", "pnodes.yaml").stdout
     assert "predictions, for 1 PNode with 2.0 GiB free" in text

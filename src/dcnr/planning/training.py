@@ -9,6 +9,7 @@ from typing import Any
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.tensor_types import check_frozen
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, fill_of
 from dcnr.orchestrator.placement.search import solve
@@ -47,6 +48,7 @@ def plan_training(
     twins: bool = False,
 ) -> Plan:
     """Places a model on ``candidates``. ``twins``: two PNodes compute each stage. Raises :class:`NoCapacity`, :class:`UsageError`."""
+    check_frozen(model.written.definition, options.lora)
     recipe = planned_recipe(options, data)
     if data.manifest is not None and data.manifest.tokenizer is not None:
         context_of(model.written, data.manifest, recipe)
