@@ -6,7 +6,10 @@ import pytest
 
 from dcnr.devtools.bench import finetune_lora, finetune_quality
 from dcnr.devtools.bench.finetune_peft import Peft
-from tests import small_qwen3
+from dcnr.devtools.bench.serve_models import open_gguf
+from dcnr.huggingface import write_pretrained
+from dcnr.model.tensor_types import without_tensor_types
+from tests import random_gguf, small_qwen3
 from tests.cli.test_usage import dcnr
 from tests.huggingface.conftest import peft, transformers  # noqa: F401
 
@@ -61,3 +64,25 @@ def test_peft_takes_the_largest_microbatch_that_fits(tmp_path, monkeypatch, peft
 def test_an_option_of_the_lora_benchmark_needs_lora():
     assert "--model applies to the benchmark finetune --lora" in dcnr("bench", "finetune", "--model", "m").stderr
     assert "--only must be some of equal, " in dcnr("bench", "finetune", "--lora", "--only", "equal,fast").stderr
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
+def test_a_gguf_file_is_compared_with_its_model_in_int8(tmp_path, monkeypatch):
+    monkeypatch.setattr(finetune_lora, "WORDS", 10)
+    file, folder = tmp_path / "small.gguf", tmp_path / "dequantized"
+    random_gguf.write_random(file, random_gguf.SMALL)
+    model = open_gguf(file)
+    read = model.pretrained
+
+    def parameters(vnode):
+        return {key.partition(".")[2]: rows[:] for key, rows in model.weights.items() if key.startswith(f"{vnode}.")}
+
+    text = {"tokenizer": read.tokenizer, "chat_template": read.chat_template, "generation": read.generation}
+    write_pretrained(folder, without_tensor_types(read.definition), parameters, **text)
+    words = "bench", "finetune", "--lora", "--gguf", str(file), "--rounds", "1", "--steps", "2", "--model"
+    done = dcnr(*words, str(folder))
+    assert done.exit_code == 0, done.output
+    line = json.loads(done.stdout)
+    assert line["value"] == round(line["samples"]["gguf"][0] / line["samples"]["int8"][0], 4)
+    assert "differ in their number of parameters" in dcnr(*words, str(small_qwen3.write(tmp_path / "other"))).stderr

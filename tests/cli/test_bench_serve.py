@@ -1,14 +1,18 @@
 """The benchmark of answers, with a tiny model."""
 
 import importlib.util
+import json
 
 import pytest
 
 import dcnr
 from dcnr.data.text.tokenizer import byte_tokenizer
-from dcnr.devtools.bench import serve, serve_latency, serve_load, serve_quality
+from dcnr.devtools.bench import serve, serve_gguf, serve_latency, serve_load, serve_quality
+from dcnr.devtools.bench.serve_llama_cpp import BatchedBenchEngine
 from dcnr.devtools.bench.serve_models import random_model
-from dcnr.errors import UsageError
+from dcnr.errors import ComputeError, UsageError
+from tests import llama_cpp, random_gguf
+from tests.cli.test_usage import dcnr as command
 
 TINY = {
     "model_type": "llama",
@@ -134,3 +138,44 @@ def test_memory_is_measured_in_every_process():
 def test_an_answer_pauses_when_its_pnode_is_killed():
     (line,) = serve_load.pauses(serve_load.tiny(), 1)
     assert 0 < line["value"] < 60
+
+
+@pytest.fixture
+def gguf_file(tmp_path):
+    random_gguf.write_random(tmp_path / "small.gguf", random_gguf.SMALL)
+    return str(tmp_path / "small.gguf")
+
+
+@pytest.mark.trial
+def test_a_gguf_file_alternates_with_int8_and_an_adapter(gguf_file, monkeypatch):
+    monkeypatch.setattr(serve, "THREADS", 1)
+    lines = list(serve_gguf.speeds(gguf_file, ["int8", "adapter"], None, 2))
+    four = {line["figure"]: list(line["samples"]) for line in lines if "_4_" in line["figure"]}
+    assert four == {"gguf_256_4_answers": ["dcnr", "int8"], "gguf_256_4_answers_adapter": ["adapter", "dcnr"]}
+    assert [line["goal"] for line in lines] == [None, 0.9, 1.4, 0.9, None, None, 0.9, None, 0.9]
+    assert {len(speeds) for line in lines for speeds in line["samples"].values()} == {2}
+
+
+@pytest.mark.trial(long=True)
+def test_the_command_measures_a_gguf_file_against_a_build_of_llama_cpp(gguf_file):
+    options = "--only", "memory,quality", "--llama-bench", llama_cpp.program("llama-batched-bench"), "--rounds", "1"
+    done = command("bench", "serve", "--gguf", gguf_file, *options)
+    assert done.exit_code == 0, done.output
+    lines = list(map(json.loads, done.stdout.splitlines()))
+    assert sum("llama-batched-bench -fa" in line["against"] and line["value"] > 0 for line in lines) == 8
+    found = {line["figure"]: line for line in lines}
+    assert found["gguf_memory_of_process"]["value"] > max(found["gguf_memory_of_model"]["value"], 1)
+    assert 0 < found["gguf_gguf_kl"]["samples"][0] < serve_quality.GGUF_KL_GOAL
+
+
+def test_mistakes_in_the_options_for_a_gguf_file_are_refused(tmp_path):
+    (file := tmp_path / "empty.gguf").touch()
+
+    def refusal(*words):
+        return " ".join(command("bench", *map(str, words)).stderr.split())
+
+    assert "--only must be some of llama.cpp, int8, " in refusal("serve", "--gguf", file, "--only", "gpt2")
+    assert "--llama-bench applies to the benchmark serve --gguf" in refusal("serve", "--llama-bench", file)
+    assert "--gguf applies to the benchmark serve or finetune --lora" in refusal("finetune", "--gguf", file)
+    with pytest.raises(ComputeError, match="gguf cannot be run"):
+        BatchedBenchEngine(file, file, 1, "on").prefill([1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -45,6 +46,7 @@ WITH_LORA = {
     "scale": "dcnr.devtools.bench.scale_lora",
 }
 """The modules that ``--lora`` runs instead."""
+WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 
 
 def bench(
@@ -78,13 +80,28 @@ def bench(
         typer.Option(
             metavar="PART",
             help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b. For finetune --lora: some of equal, "
-            "unequal, checkpointing, float32 and quality, separated by commas.",
+            "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory "
+            "and quality.",
         ),
     ] = None,
     model: Annotated[
         str | None,
         typer.Option(
             metavar="OWNER/NAME|DIR", help="For finetune --lora: a chat model. Default: SmolLM2-135M-Instruct."
+        ),
+    ] = None,
+    gguf: Annotated[
+        Path | None,
+        typer.Option(
+            exists=True,
+            dir_okay=False,
+            help="For serve: measure this GGUF file. For finetune --lora: compare it with --model in int8, instead of with peft.",
+        ),
+    ] = None,
+    llama_bench: Annotated[
+        Path | None,
+        typer.Option(
+            exists=True, dir_okay=False, help="For serve --gguf: also alternate with this build of llama-batched-bench."
         ),
     ] = None,
     seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
@@ -108,18 +125,24 @@ def bench(
         "rate": (["link"], rate),
         "requests": (["serve"], requests),
         "only": (["serve", "finetune --lora"], only),
+        "gguf": (["serve", "finetune --lora"], gguf),
+        "llama_bench": (["serve --gguf"], llama_bench),
         "model": (["finetune --lora"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
     }
     chosen = {option: value for option, (_, value) in options.items() if value is not None}
     for option in chosen:
-        if {name, name + " --lora" * lora}.isdisjoint(options[option][0]):
-            raise UsageError(f"--{option} applies to the benchmark {' or '.join(options[option][0])}, not to {name}")
+        if {name, name + " --lora" * lora, name + " --gguf" * bool(gguf)}.isdisjoint(takers := options[option][0]):
+            raise UsageError(
+                f"--{option.replace('_', '-')} applies to the benchmark {' or '.join(takers)}, not to {name}"
+            )
+    if gguf and requests:
+        raise UsageError("give --gguf or --requests, not both")
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
-    benchmark = importlib.import_module(WITH_LORA[name] if lora else BENCHMARKS[name][0])
+    benchmark = importlib.import_module(WITH_LORA[name] if lora else WITH_GGUF[name] if gguf else BENCHMARKS[name][0])
     for figure in benchmark.measure(rounds, **chosen):
         print_json({"bench": name} | figure)
 

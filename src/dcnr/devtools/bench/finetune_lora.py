@@ -21,11 +21,22 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.devtools.bench import finetune_quality
 from dcnr.devtools.bench.finetune_peft import baseline
-from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress, reopened, require, steps_done
+from dcnr.devtools.bench.harness import (
+    Figure,
+    Testbed,
+    alternate,
+    figure,
+    paired_ratio,
+    progress,
+    reopened,
+    require,
+    steps_done,
+)
 from dcnr.devtools.bench.kernel_peak import peak_macs
 from dcnr.devtools.bench.processes import JsonChild, tree_peak_bytes
+from dcnr.devtools.bench.serve_models import model_folder, open_gguf
 from dcnr.errors import UsageError
-from dcnr.huggingface import hub, read_pretrained
+from dcnr.huggingface import read_pretrained
 from dcnr.ids import PeerId
 from dcnr.model.int8_memory import recomputed_bytes
 from dcnr.model.lora import FLOAT32, INT8, LoRA
@@ -64,19 +75,24 @@ CASES = {
     "float32": Case(goal=1.2, sigma=0.6, base_precision=FLOAT32),
 }
 QUALITY = "quality"
+GGUF_GOAL = 0.8
 _VOCABULARY = ("the", "of", "and", "to", "in", "is", "that", "for", "it", "with")
 Chat = list[dict[str, str]]
 
 
-def measure(rounds: int, model: str = MODEL, only: str = "", steps: int = 0, seed: int = 0) -> Iterator[Figure]:
+def measure(
+    rounds: int, model: str = MODEL, only: str = "", steps: int = 0, seed: int = 0, gguf: Path | None = None
+) -> Iterator[Figure]:
     """Yields the figures of the comma-separated cases ``only``, by default of all :data:`CASES`. The rounds have the seeds from ``seed``
-    on. Raises :class:`Unavailable` without ``peft``."""
+    on. ``gguf``: compare this file with the model in int8 instead. Otherwise raises :class:`Unavailable` without ``peft``."""
     names, seeds = only.split(",") if only else list(CASES), range(seed, seed + rounds)
+    if gguf is not None:
+        yield from _compare_gguf(gguf, model, only or "equal", seeds, steps or STEPS)
+        return
     if not {*CASES, QUALITY}.issuperset(names):
         raise UsageError(f"--only must be some of {', '.join(CASES)}, {QUALITY}, found {only!r}")
     require("peft")
-    where = hub.located(model, "")
-    folder = where if isinstance(where, Path) else hub.download(hub.find(*where), None)
+    folder = model_folder(model)
     with Testbed() as bed:
         peft, home = bed.child(baseline, folder, threads=THREADS), bed.folder / "network"
         with reopened(home, 0) as (_, net):
@@ -123,6 +139,29 @@ def _compare(name: str, home: Path, peft: JsonChild, seeds: range, steps: int) -
             f"{most:.3g} multiplications per second; those of the frozen weights count, but not their recomputation"
         )
         yield figure(f"lora_{name}_of_peak", median(macs_per_s) / most, "ratio", against, macs_per_s)
+
+
+def _compare_gguf(file: Path, model: str, name: str, seeds: range, steps: int) -> Iterator[Figure]:
+    """Yields the training speed on a GGUF file relative to that on the same model in int8, with each one's peak memory."""
+    if name not in CASES or CASES[name].base_precision != INT8:
+        raise UsageError(f"with --gguf, --only must be equal, unequal or checkpointing, found {name!r}")
+    bases = {"gguf": open_gguf(file).pretrained, INT8: read_pretrained(model_folder(model))}
+    if len({base.parameters for base in bases.values()}) > 1:
+        raise UsageError(f"{file} and {model} differ in their number of parameters: name the file's model with --model")
+    peaks: dict[str, int] = {}
+    with Testbed() as bed:
+
+        def speed(kind: str, number: int) -> list[float]:
+            chats = _chats(CASES[name], steps, seeds[number])
+            _, trained, seconds, peaks[kind] = _train(CASES[name], bed.folder / kind, chats)
+            return [sum(one.length for batch in trained[1:] for one in batch) / seconds]
+
+        for kind, base in bases.items():
+            with reopened(bed.folder / kind, 0) as (_, net):
+                net.add_release(base, "base")
+        speeds = alternate(len(seeds), bases, speed, str)
+    value, against = paired_ratio(*speeds.values()), f"{model} in int8, {THREADS} threads, {chosen_target()} kernels"
+    yield figure(f"lora_{name}_of_int8", value, "ratio", against, speeds, at_least=GGUF_GOAL, peak_bytes=peaks)
 
 
 def _chats(case: Case, steps: int, seed: int) -> list[Chat]:

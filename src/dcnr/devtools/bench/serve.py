@@ -20,6 +20,7 @@ from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
 from dcnr.errors import Unavailable, UsageError
+from dcnr.inference.compiler import Backend
 from dcnr.model.inference_memory import kv_capacity
 from dcnr.roles.serving import chosen_backend
 
@@ -44,10 +45,13 @@ MODELS: Final[Mapping[str, tuple[tuple[int, ...], tuple[str, ...]]]] = {
 GOALS: Final[Mapping[tuple[str, int, str, str], Mapping[int, float]]] = {
     ("gpt2", 256, OWN, TRANSFORMERS): {1: 1.8, 4: 2.5},
     **{(f"smollm2-{size}", 256, OWN, LLAMA_CPP): {0: 2.0, 1: 2.2, 4: 3.3, 16: 3.0} for size in ("135m", "360m")},
+    ("gguf", 256, OWN, LLAMA_CPP): {0: 1.4, 1: 1.2, 4: 2.0, 16: 2.0},
+    ("gguf", 256, OWN, "int8"): {1: 1.4},
+    ("gguf", 256, "adapter", OWN): dict.fromkeys((0, *STEPS), 0.9),
     **{(f"smollm2-{size}", 256, GATEWAY, LLAMA_CPP): {1: 1.8, 16: 2.5} for size in ("135m", "360m")},
 }
 """Goals for the speed ratio on a CPU with AVX2 and without AVX-512, by (model, prompt length, engine, baseline) and the number of
-concurrent sequences; 0 = prefill."""
+concurrent sequences; 0 = prefill. Those of ``gguf`` are for SmolLM2-1.7B in Q4_K_M."""
 
 
 def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[Figure]:
@@ -77,17 +81,20 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
 
 def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[Figure]:
     """Yield the speed of each of DCNR's engines relative to each baseline. ``speeds``: tokens per second of each engine, by round."""
-    what = f"{count}_answers" if count else "prompt"
     for engine in [name for name in (OWN, GATEWAY, FP16) if name in speeds]:
         for baseline in [name for name in (LLAMA_CPP, TRANSFORMERS) if name in speeds] or [OWN]:
-            if baseline == engine and len(speeds) > 1:
-                continue
-            goal = GOALS.get((model, context, engine, baseline), {}).get(count)
-            value = paired_ratio(speeds[engine], speeds[baseline])
-            against = f"tokens per second of {baseline} on the same {THREADS} cores"
-            raw = {name: [round(speed, 2) for speed in speeds[name]] for name in (engine, baseline)}
-            name = f"{model}_{context}_{what}" + f"_{engine}" * (engine != OWN)
-            yield figure(name, value, "ratio", against, raw, at_least=goal)
+            if baseline != engine or len(speeds) == 1:
+                yield relative_speed(model, context, count, speeds, engine, baseline)
+
+
+def relative_speed(
+    model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]], engine: str, baseline: str
+) -> Figure:
+    goal = GOALS.get((model, context, engine, baseline), {}).get(count)
+    against = f"tokens per second of {baseline} on the same {THREADS} cores"
+    raw = {name: [round(speed, 2) for speed in speeds[name]] for name in (engine, baseline)}
+    name = f"{model}_{context}_" + (f"{count}_answers" if count else "prompt") + f"_{engine}" * (engine != OWN)
+    return figure(name, paired_ratio(speeds[engine], speeds[baseline]), "ratio", against, raw, at_least=goal)
 
 
 def speeds_of(
@@ -121,15 +128,12 @@ def _speed(engine: Engine, text: list[int], count: int) -> float:
     if count:
         return count * STEPS[count] / engine.decode(text, count, STEPS[count])
     started = time.perf_counter()
-    engine.prefill(text)
-    return len(text) / (time.perf_counter() - started)
+    return len(text) / (engine.prefill(text) or time.perf_counter() - started)
 
 
 def run(name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[str], rounds: int) -> Iterator[Figure]:
     """Yield the figures of one model, and a line for each of the ``others`` engines that is not installed."""
-    backend, slots, longest = chosen_backend("int8", THREADS), max(STEPS), kv_capacity(max(contexts) + 64)
-    if backend.target is None:
-        raise Unavailable(f"the native kernels are not used: {backend.fallback}")
+    backend, slots, longest = native_backend(), max(STEPS), kv_capacity(max(contexts) + 64)
     with Testbed() as bed:
         network = serve_load.serving(model.pretrained, 1, THREADS, gateway=True)
         makers: dict[str, tuple[Callable[[], Engine], tuple[str, ...]]] = {
@@ -149,13 +153,27 @@ def run(name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[
                 engines[other] = make()
             else:
                 yield {"model": name, "left_out": f"{other}: pip install {' '.join(packages)}"}
-        for context, count, speeds in speeds_of(name, engines, contexts, rounds, model.spec.vocab):
+        for context, count, speeds in speeds_of(name, engines, contexts, rounds, model.vocab):
             yield from figures(name, context, count, speeds)
             if count == 1:
-                used = [round(speed * own.token_bytes(context)) for speed in speeds[OWN]]
-                most = [round(read_bandwidth(own.token_bytes(context), backend)) for _ in used]
-                against = f"bytes per second of a loop that only reads, with kernels for {backend.target.cpu}"
-                yield ratio(f"{name}_{context}_bandwidth", {OWN: used, "reading": most}, against)
+                yield bandwidth(f"{name}_{context}", own.token_bytes(context), speeds[OWN], backend)
+
+
+def native_backend() -> Backend:
+    """Return the backend of DCNR's engines. Raises :class:`Unavailable` without native kernels."""
+    backend = chosen_backend("int8", THREADS)
+    if backend.target is None:
+        raise Unavailable(f"the native kernels are not used: {backend.fallback}")
+    return backend
+
+
+def bandwidth(name: str, token_bytes: int, speeds: Sequence[float], backend: Backend) -> Figure:
+    """Return the share of the machine's read speed that one sequence reaches with these tokens per second."""
+    used = [round(speed * token_bytes) for speed in speeds]
+    most = [round(read_bandwidth(token_bytes, backend)) for _ in used]
+    assert backend.target is not None
+    against = f"bytes per second of a loop that only reads, with kernels for {backend.target.cpu}"
+    return ratio(f"{name}_bandwidth", {OWN: used, "reading": most}, against)
 
 
 def _run_model(name: str, rounds: int) -> Iterator[Figure]:

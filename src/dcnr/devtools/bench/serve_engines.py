@@ -15,6 +15,7 @@ import numpy as np
 from dcnr.devtools.bench.serve_load import complete, connected, stream
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
+from dcnr.inference.adapters import read_adapter
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder
 from dcnr.kernels.binding import aligned, kernel
@@ -22,6 +23,9 @@ from dcnr.kernels.language import I64, LANES, Array, Value, Variable, loop, pref
 from dcnr.kernels.packing import CacheFile
 from dcnr.kernels.program import Program
 from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.lora import LoRA
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.runtime.supervisor import LocalNetwork
 
 _STREAMS: Final = (1, 2, 4, 8)
@@ -32,8 +36,8 @@ _GATEWAY_STEPS: Final = 4
 class Engine(Protocol):
     """An inference engine whose prefill and decode are timed."""
 
-    def prefill(self, text: list[int]) -> None:
-        """Prefills a prompt without prefix caching, up to the logits of the next token."""
+    def prefill(self, text: list[int]) -> float | None:
+        """Prefills a prompt without prefix caching, up to the logits of the next token. Returns its seconds if the call takes longer."""
 
     def decode(self, text: list[int], count: int, steps: int) -> float:
         """Decodes ``count`` concurrent continuations of the last prompt. Returns the seconds of ``steps`` steps after the first."""
@@ -45,16 +49,27 @@ class DcnrEngine:
     def __init__(
         self, model: BenchModel, precision: str, backend: Backend, slots: int, context: int, packed: Path
     ) -> None:
+        network, weights = model.served(precision)
         self._decoder = Decoder(
-            model.network,
-            model.weights,
+            network,
+            weights,
             precision=precision,
             backend=backend,
             slots=slots,
             kv_tokens=slots * context,
             packed=CacheFile(packed),
         )
-        self._weight_bytes = serving_bytes(model.network, precision)[0]
+        self._weight_bytes = serving_bytes(network, precision)[0]
+
+    def add_adapter(self, written: Network, lora: LoRA) -> None:
+        """Adds an unmerged adapter with random weights for the model ``written``, which all sequences use."""
+        adapted, draw = rewritten(written, (*SERVING, lora)), np.random.default_rng(0)
+        weights = {
+            f"{vnode}.{spec.name}": 0.01 * draw.standard_normal(spec.shape, np.float32)
+            for vnode in sorted(adapted.adapter_vnodes)
+            for spec in adapted.vnodes[vnode].parameters
+        }
+        self._decoder.add_adapter(0, read_adapter(adapted, weights))
 
     def prefill(self, text: list[int]) -> None:
         for slot in range(len(self._decoder.kv_cache.lengths)):

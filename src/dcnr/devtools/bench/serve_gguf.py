@@ -9,18 +9,19 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from dcnr.client.ports import Pretrained
 from dcnr.compute.environment import variables
 from dcnr.devtools.bench import serve, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, require
-from dcnr.devtools.bench.processes import compute, peak_bytes, resident_bytes
+from dcnr.devtools.bench.processes import compute, peak_bytes
 from dcnr.devtools.bench.serve import LLAMA_CPP, OWN, QUALITY, THREADS
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine
-from dcnr.devtools.bench.serve_models import BenchModel
+from dcnr.devtools.bench.serve_models import open_gguf
 from dcnr.errors import UsageError
+from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import kv_capacity
-from dcnr.model.lora import INT8
+from dcnr.model.lora import INT8, LoRA
 from dcnr.model.weight_formats import GGUF_FORMAT
-from dcnr.roles.pretrained import pretrained
 
 ADAPTER, MEMORY, GGUF = "adapter", "memory", GGUF_FORMAT.name
 ENGINES: Final = (LLAMA_CPP, INT8, ADAPTER)
@@ -37,23 +38,19 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
         raise UsageError(f"with --gguf, --only must be some of {', '.join(PARTS)}, found {only!r}")
     if LLAMA_CPP in parts:
         require("xllamacpp")
-    model = _open(gguf)
+    model = open_gguf(gguf)
     if (engines := [part for part in parts if part in ENGINES]) or llama_bench:
         program = llama_bench and llama_bench.resolve()
         yield from compute(speeds, gguf, engines, program, rounds, threads=THREADS, kernels=variables(THREADS))
     if MEMORY in parts:
-        yield _memory(model)
+        yield from _memory(model.pretrained)
     if QUALITY in parts:
         yield from serve_quality.measure(GGUF, model, serve_quality.manual(model)[:rounds], THREADS)
 
 
-def _open(file: Path) -> BenchModel:
-    return BenchModel({}, pretrained(file), file)
-
-
 def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: int) -> Iterator[Figure]:
     """Yields DCNR's speed relative to that of the ``others`` among :data:`ENGINES`, and its share of the memory bandwidth."""
-    model, backend = _open(Path(file)), serve.native_backend()
+    model, backend = open_gguf(Path(file)), serve.native_backend()
     slots, longest = max(serve.STEPS), kv_capacity(CONTEXT + 64)
     with Testbed() as bed:
         own = DcnrEngine(model, GGUF, backend, slots, longest, bed.folder / GGUF)
@@ -62,6 +59,9 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
             engines[LLAMA_CPP] = serve_llama_cpp.LlamaCppEngine(model, longest, slots, THREADS)
         if INT8 in others:
             engines[INT8] = DcnrEngine(model, INT8, backend, slots, longest, bed.folder / INT8)
+        if ADAPTER in others:
+            engines[ADAPTER] = adapted = DcnrEngine(model, GGUF, backend, slots, longest, bed.folder / GGUF)
+            adapted.add_adapter(analyse(model.pretrained.definition), LoRA(rank=8))
         for flash in ("on", "off") if llama_bench else ():
             built = serve_llama_cpp.BatchedBenchEngine(Path(str(llama_bench)), Path(file), THREADS, flash)
             engines[f"llama-batched-bench -fa {flash}"] = built
@@ -73,13 +73,17 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
                 yield serve.bandwidth(f"{GGUF}_{CONTEXT}", own.token_bytes(CONTEXT), measured[OWN], backend)
 
 
-def _memory(model: BenchModel) -> Figure:
-    """Returns the resident memory of a PNode's serving process after a short completion, relative to the size of the file."""
-    with serve_load.serving(model.pretrained, 1, THREADS, gateway=True) as local:
-        with serve_load.connected(local) as connection:
-            serve_load.complete(connection, prompt=serve_load.PROMPT, max_tokens=16)
+def _memory(model: Pretrained) -> Iterator[Figure]:
+    """Yields the memory of a serving process relative to the file's size: all of it, and without what it needs for any model."""
+    peak, least = _serving_peak_bytes(model), _serving_peak_bytes(serve_load.model(serve_load.tiny()))
+    raw = {"process": peak, "process with a tiny model": least, "file": model.size_bytes}
+    for name, used in (("process", peak), ("model", peak - least)):
+        against = "the size of the file's weights; the peak includes the KV cache of one short sequence"
+        yield figure(f"{GGUF}_memory_of_{name}", used / model.size_bytes, "ratio", against, raw, at_most=MEMORY_GOAL)
+
+
+def _serving_peak_bytes(model: Pretrained) -> int:
+    with serve_load.serving(model, 1, THREADS, gateway=True) as local, serve_load.connected(local) as connection:
+        serve_load.complete(connection, prompt=serve_load.PROMPT, max_tokens=16)
         (process,) = serve_load.serving_processes()
-        used, size = resident_bytes(process.pid), model.pretrained.size_bytes
-        raw = {"resident": used, "peak": peak_bytes(process.pid), "file": size}
-    against = "the file's size; with the interpreter, its libraries and the KV cache of one short sequence"
-    return figure(f"{GGUF}_memory_of_file", used / size, "ratio", against, raw, at_most=MEMORY_GOAL)
+        return peak_bytes(process.pid)

@@ -1,17 +1,25 @@
-"""llama.cpp as the baseline of ``dcnr bench serve``: its server within this process (``xllamacpp``), with weights in Q8_0."""
+"""llama.cpp as the baseline of ``dcnr bench serve``: its server within this process (``xllamacpp``), or its own benchmark program.
+
+It runs a model's GGUF file, or else its weights in Q8_0.
+"""
 
 from __future__ import annotations
 
 import importlib
+import json
+import re
+import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from dcnr.data.text import load_tokenizer
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.errors import ComputeError
 from dcnr.model.analysis import analyse
+from dcnr.model.inference_memory import kv_capacity
 
 PACKAGES: Final = ("xllamacpp", "gguf")
 _FORCED: Final = 1000
@@ -20,6 +28,7 @@ _FORCED: Final = 1000
 
 class LlamaCppEngine:
     def __init__(self, model: BenchModel, context: int, sequences: int, threads: int) -> None:
+        self._whole_token = load_tokenizer(model.pretrained.tokenizer).encode("a")[-1] if model.file else 0
         library = importlib.import_module("xllamacpp")
         options = library.CommonParams()
         options.n_parallel, options.n_ctx = sequences, sequences * context
@@ -28,8 +37,9 @@ class LlamaCppEngine:
         options.fit_params = options.ui = False
         options.offline = True
         with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
-            options.model.path = str(Path(folder) / "model.gguf")
-            _write_model(Path(options.model.path), model)
+            options.model.path = str(model.file or Path(folder) / "model.gguf")
+            if model.file is None:
+                _write_model(Path(options.model.path), model)
             self._server = library.Server(options)
 
     def _ask(self, text: list[int], on_token: Callable[[Any], None] | None, **more: Any) -> Any:
@@ -50,7 +60,8 @@ class LlamaCppEngine:
             if any(choice["text"] for choice in piece.get("choices", ())):
                 ends.append(time.perf_counter())
 
-        self._ask(text, on_token, n_predict=1 + steps, n_cmpl=count)
+        # Tokens are counted in the stream, which omits those that are only a part of a character.
+        self._ask(text, on_token, n_predict=1 + steps, n_cmpl=count, logit_bias=[[self._whole_token, _FORCED]])
         if len(ends) != count * (1 + steps):
             raise ComputeError(f"llama.cpp has sent {len(ends)} tokens, expected {count * (1 + steps)}")
         return ends[-1] - ends[count - 1]
@@ -70,15 +81,40 @@ class LlamaCppEngine:
         )
 
 
+class BatchedBenchEngine:
+    """A build of llama.cpp's ``llama-batched-bench``. Each call starts it anew, and it times a random prompt of the same length."""
+
+    def __init__(self, program: Path, file: Path, threads: int, flash_attention: str) -> None:
+        self._command = [program, "-m", file, "-t", threads, "-fa", flash_attention, "-pps", "--output-format", "jsonl"]
+
+    def _run(self, length: int, count: int, steps: int) -> Mapping[str, float]:
+        sizes = "-npp", length, "-npl", count, "-ntg", steps, "-c", count * kv_capacity(length + steps + 1)
+        try:
+            done = subprocess.run([*map(str, (*self._command, *sizes))], capture_output=True, check=False)
+        except OSError as error:
+            raise ComputeError(f"{self._command[0]} cannot be run: {error.strerror}") from error
+        if done.returncode or (line := re.search(rb'{.*"t_pp".*}', done.stdout + done.stderr)) is None:
+            raise ComputeError(
+                f"{self._command[0]} has printed no times: {done.stderr[-500:].decode(errors='replace')}"
+            )
+        return dict(json.loads(line[0]))
+
+    def prefill(self, text: list[int]) -> float:
+        return self._run(len(text), 1, 1)["t_pp"]
+
+    def decode(self, text: list[int], count: int, steps: int) -> float:
+        return self._run(len(text), count, steps)["t_tg"]
+
+
 def _write_model(path: Path, model: BenchModel) -> None:
     from dcnr.huggingface.gguf_file import GgufModel
 
     def parameters(vnode: str) -> dict[str, Any]:
         prefix = f"{vnode}."
-        return {name.removeprefix(prefix): array for name, array in model.weights.items() if name.startswith(prefix)}
+        return {name.removeprefix(prefix): rows[:] for name, rows in model.weights.items() if name.startswith(prefix)}
 
     # Not the model's tokenizer: tokens are counted in the stream, so each must be a whole text. The end token is one that no text has.
-    vocab = model.spec.vocab
+    vocab = model.vocab
     words = {"tokens": [f"t{token}" for token in range(vocab)], "merges": ["t 1"], "eos_token_id": vocab - 1}
     metadata = {f"tokenizer.ggml.{key}": value for key, value in {"model": "gpt2", "pre": "gpt-2", **words}.items()}
     with path.open("wb") as file:

@@ -283,6 +283,10 @@ def _ask(local: LocalNetwork, numbers: Sequence[int]) -> None:
 def _memory(local: LocalNetwork) -> dict[str, int]:
     """Return the unique set size of each process of the network, in bytes."""
     processes = {child.name: psutil.Process(child.pid) for child in local.children}
-    answering = [one for one in psutil.Process().children(recursive=True) if SERVING in " ".join(one.cmdline())]
-    processes |= {f"answers-{number}": one for number, one in enumerate(answering)}
+    processes |= {f"answers-{number}": one for number, one in enumerate(serving_processes())}
     return {name: int(one.memory_full_info().uss) for name, one in processes.items()}
+
+
+def serving_processes() -> list[psutil.Process]:
+    """Return the serving processes of this process's local networks."""
+    return [one for one in psutil.Process().children(recursive=True) if SERVING in " ".join(one.cmdline())]

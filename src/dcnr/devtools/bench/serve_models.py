@@ -1,4 +1,4 @@
-"""The models of ``dcnr bench serve``: two published ones, and larger shapes with random weights."""
+"""The models of ``dcnr bench serve``: two published ones, larger shapes with random weights, and GGUF files."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-import numpy as np
-
 from dcnr.devtools.bench.serve_load import RandomModel
 from dcnr.huggingface import hub, read_pretrained
-from dcnr.huggingface.decoder import DecoderSpec, build
+from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import family_of
+from dcnr.inference.stored_weights import StoredWeights
+from dcnr.kernels.binding import NDArray
+from dcnr.kernels.matrix import Parameter
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Network
-from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.runtime.tensors import as_array
-from dcnr.session import state_format
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.tensor_types import without_tensor_types
+from dcnr.model.weight_formats import GGUF_FORMAT
 
 if TYPE_CHECKING:
     from dcnr.client.ports import Pretrained
@@ -37,7 +38,16 @@ RANDOM: Final[Mapping[str, Mapping[str, Any]]] = {
     "smollm2-1.7b": _SMOLLM2 | dict(zip(_SIZES, (2048, 8192, 24, 32, 32), strict=True)),
 }
 """The fields of ``config.json`` of the models with random weights, which do not change the speed."""
-_DTYPES: Final = {stored: dtype for dtype, stored in state_format.NAMES.items()}
+
+
+class _Untyped:
+    """A parameter whose rows are read as floats, whatever its GGUF tensor type."""
+
+    def __init__(self, parameter: Parameter) -> None:
+        self.shape, self._parameter = parameter.shape, parameter
+
+    def __getitem__(self, rows: slice, /) -> NDArray:
+        return self._parameter[rows]
 
 
 @dataclass(frozen=True)
@@ -46,42 +56,48 @@ class BenchModel:
 
     config: Mapping[str, Any]
     pretrained: Pretrained
+    file: Path | None = None
+    """The GGUF file from which the model was read. Such a model has no ``config``."""
 
     @cached_property
-    def spec(self) -> DecoderSpec:
-        return _spec(self.config)
+    def vocab(self) -> int:
+        return self.weights["embedder.weight"].shape[0]
+
+    def served(self, precision: str) -> tuple[Network, Mapping[str, Parameter]]:
+        """Returns the model's serving form and its weights. In any precision but its own, a GGUF model has its dequantized ones."""
+        if precision == GGUF_FORMAT.name:
+            return rewritten(analyse(self.pretrained.definition), SERVING), self.weights
+        network = rewritten(analyse(without_tensor_types(self.pretrained.definition)), SERVING)
+        return network, {name: _Untyped(rows) for name, rows in self.weights.items()}
 
     @cached_property
-    def network(self) -> Network:
-        return rewritten(analyse(self.pretrained.definition), SERVING)
-
-    @cached_property
-    def weights(self) -> dict[str, np.ndarray[Any, Any]]:
-        """The parameters by ``<node id>.<name>``."""
-        weights = {}
-        for vnode, data in self.pretrained.weights():
-            header, start = state_format.read_header(data)
-            for key, entry in header.items():
-                content = memoryview(data)[start:][slice(*entry["data_offsets"])]
-                weights[vnode + key.removeprefix("param")] = as_array(content, _DTYPES[entry["dtype"]], entry["shape"])
-        return weights
-
-
-def _spec(config: Mapping[str, Any]) -> DecoderSpec:
-    family = family_of(config)
-    return family.read(family.fields(config))
+    def weights(self) -> StoredWeights:
+        return StoredWeights(rewritten(analyse(self.pretrained.definition), TRAINING), dict(self.pretrained.weights()))
 
 
 def random_model(config: Mapping[str, Any], tokenizer: bytes = b"") -> BenchModel:
-    spec = _spec(config)
+    family = family_of(config)
+    spec = family.read(family.fields(config))
     definition = analyse(build(spec, "benchmark", min(spec.positions, 1024)).definition()).definition
     return BenchModel(config, RandomModel(definition=definition, tokenizer=tokenizer))
+
+
+def model_folder(name: str) -> Path:
+    """Returns the folder of a ``transformers`` model, which is downloaded if necessary."""
+    where = hub.located(name, "")
+    return where if isinstance(where, Path) else hub.download(hub.find(*where), None)
+
+
+def open_gguf(file: Path) -> BenchModel:
+    from dcnr.huggingface.gguf_import import read_gguf  # These need the package gguf, unlike the other benchmarks.
+    from dcnr.huggingface.gguf_sources import on_disk
+
+    return BenchModel({}, read_gguf(on_disk(file)).fetched(), file)
 
 
 def open_model(name: str) -> BenchModel:
     """Returns one of :data:`PUBLISHED`, which is downloaded if necessary, or of :data:`RANDOM`."""
     if name in RANDOM:
         return random_model(RANDOM[name], open_model("smollm2-135m").pretrained.tokenizer)
-    where = hub.located(PUBLISHED[name], "")
-    folder = where if isinstance(where, Path) else hub.download(hub.find(*where), None)
+    folder = model_folder(PUBLISHED[name])
     return BenchModel(json.loads((folder / "config.json").read_text()), read_pretrained(folder))

@@ -1,5 +1,6 @@
-"""The quality figures of ``dcnr bench serve``: how far int8, fp16 and llama.cpp's Q8_0 are from float32, on Python's own manual.
+"""The quality figures of ``dcnr bench serve``: how far DCNR's precisions and llama.cpp are from float32, on Python's own manual.
 
+A GGUF file is compared with float32 on its dequantized weights.
 llama.cpp's server gives only the most probable tokens, so for all engines the KL divergence is over their :data:`TOP` tokens and one class
 for the rest.
 """
@@ -23,6 +24,7 @@ from dcnr.roles.serving import chosen_backend
 
 TEXTS, LENGTH, TOP = 6, 512, 100
 PERPLEXITY_GOAL: Final = 0.005
+GGUF_KL_GOAL: Final = 0.001
 Scores = tuple[Any, Any, Any]
 """For each position of a text: the logprob of its token, and the ids and logprobs of the most probable tokens."""
 
@@ -30,17 +32,19 @@ Scores = tuple[Any, Any, Any]
 def manual(model: BenchModel) -> list[list[int]]:
     """Evenly spaced passages of the language reference that comes with Python, as tokens."""
     topics = importlib.import_module("pydoc_data.topics").topics
-    tokens = load_tokenizer(model.pretrained.tokenizer).encode("".join(topics.values()))
+    text = "".join(topics.values())
+    if model.file is not None:  # llama.cpp does not score a token that is only a part of a character.
+        text = text.encode("ascii", "ignore").decode()
+    tokens = load_tokenizer(model.pretrained.tokenizer).encode(text)
     return [tokens[first : first + LENGTH + 1] for first in range(0, len(tokens), len(tokens) // TEXTS)][:TEXTS]
 
 
 def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: int) -> Iterator[Figure]:
     """Yields each engine's KL divergence from float32, and the relative change of its perplexity."""
+    precisions = ("float32", "gguf") if model.file else ("float32", "fp16", "int8")
     decoders = {
-        precision: Decoder(
-            model.network, model.weights, precision=precision, backend=chosen_backend(precision, threads), slots=1
-        )
-        for precision in ("float32", "fp16", "int8")
+        one: Decoder(*model.served(one), precision=one, backend=chosen_backend(one, threads), slots=1)
+        for one in precisions
     }
     baseline = None
     if all(map(importlib.util.find_spec, serve_llama_cpp.PACKAGES)):
@@ -59,7 +63,8 @@ def measure(name: str, model: BenchModel, texts: Sequence[list[int]], threads: i
             losses.setdefault(engine, []).append(-float(np.mean(own)))
     against = f"float32, on {len(texts)} texts of {len(texts[0]) - 1} tokens"
     for engine in [engine for engine in losses if engine != "float32"]:
-        goal = float(np.mean(divergences["llama.cpp"])) if engine == "int8" and baseline else None
+        goals = [float(np.mean(divergences["llama.cpp"]))] if engine == precisions[-1] and baseline else []
+        goal = min([*goals, GGUF_KL_GOAL] if engine == "gguf" else goals, default=None)
         kl = 1000 * float(np.mean(divergences[engine]))
         line = figure(f"{name}_{engine}_kl", kl, "millinats", against, divergences[engine])
         yield line | ({} if goal is None else {"goal": round(1000 * goal, 4), "holds": line["value"] <= 1000 * goal})
