@@ -77,10 +77,10 @@ class LlamaServer(Server):
         return self.ask("/tokenize", content=text, add_special=True)["tokens"]
 
 
-def llama_server(file):
+def llama_server(file, *more):
     server = LlamaServer()
     options = ["--host", "127.0.0.1", "--port", str(server.port), "-t", "1", "-c", "256", "-np", "1", "--offline"]
-    return server.running([program("llama-server"), "-m", file, *options], file.with_suffix(".log"), "/health")
+    return server.running([program("llama-server"), "-m", file, *options, *more], file.with_suffix(".log"), "/health")
 
 
 class Ollama(Server):

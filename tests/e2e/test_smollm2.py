@@ -1,8 +1,11 @@
 """LoRA on a published chat model, through real processes, against peft: dates in words become YYYY-MM-DD."""
 
 import json
+import operator
 import os
+import subprocess
 import urllib.request
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -30,15 +33,15 @@ NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TRAINING = {"lora": dcnr.LoRA(), "steps": 20, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Linear(warmup=2)}
 
 
-def published() -> Path:
+def published(name=NAME) -> Path:
     """The model's folder. Only what `hf download` has fetched before is read."""
     from huggingface_hub import hf_hub_download
     from huggingface_hub.errors import LocalEntryNotFoundError
 
     try:
-        return Path(hf_hub_download(NAME, "model.safetensors", local_files_only=True)).parent
+        return Path(hf_hub_download(name, "model.safetensors", local_files_only=True)).parent
     except LocalEntryNotFoundError:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"not downloaded: hf download {NAME}")
+        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"not downloaded: hf download {name}")
 
 
 def tokens_and_labels(tokenizer, example):
@@ -153,12 +156,7 @@ def test_a_tuned_model_answers_the_same_in_llama_cpp_and_ollama(tmp_path):
         LocalNetwork(tmp_path / "network", 1, 1, gateway=("--listen", "127.0.0.1:0")) as local,
         dcnr.connect(local.address) as net,
     ):
-
-        def ask(path, **body):
-            request = urllib.request.Request(f"http://{local.gateways[0].address}{path}", json.dumps(body).encode())
-            with urllib.request.urlopen(request) as response:
-                return json.load(response)
-
+        ask = partial(ask_gateway, local)
         net.add_release(dcnr.pretrained(published()), NAME)
         net.train(NAME, net.add_data(known[:400], like=NAME, split=0.0), name="club", **TRAINING).wait(progress=False)
         net.promote("club", "club-v1")
@@ -184,7 +182,49 @@ def test_a_tuned_model_answers_the_same_in_llama_cpp_and_ollama(tmp_path):
     assert min(same.values()) >= 48
 
 
-def answer(ask, messages):
+def ask_gateway(local, path, **body):
+    request = urllib.request.Request(f"http://{local.gateways[0].address}{path}", json.dumps(body).encode())
+    with urllib.request.urlopen(request) as response:
+        return json.load(response)
+
+
+def answer(ask, messages, model="club-v1"):
     """The greedy answer of an OpenAI-compatible server, and why it has ended."""
-    (choice,) = ask("/v1/chat/completions", model="club-v1", messages=messages, temperature=0, max_tokens=32)["choices"]
+    (choice,) = ask("/v1/chat/completions", model=model, messages=messages, temperature=0, max_tokens=32)["choices"]
     return choice["message"]["content"], choice["finish_reason"]
+
+
+@pytest.mark.skipif("GGUF_TRIAL" not in os.environ, reason="takes minutes: set GGUF_TRIAL=1")
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("size", ["135M", "360M"])
+def test_a_q4_k_m_file_learns_dates_as_int8_does_and_llama_cpp_applies_its_adapter(tmp_path, size):
+    known, answers = examples(450), {}
+    talks = [example["messages"][:-1] for example in known[400:]]
+    f16, file, adapter = (tmp_path / f"{name}.gguf" for name in ("f16", "q4_k_m", "adapter"))
+    with (
+        LocalNetwork(tmp_path / "network", 1, 2, gateway=("--listen", "127.0.0.1:0")) as local,
+        dcnr.connect(local.address) as net,
+    ):
+
+        def command(*words):
+            done = CliRunner().invoke(app, list(map(str, words)), env={"DCNR_NETWORK": local.address})
+            assert done.exit_code == 0, done.output
+
+        net.add_release(dcnr.pretrained(published(f"HuggingFaceTB/SmolLM2-{size}-Instruct")), "int8")
+        command("model", "export-gguf", "int8", f16, "--dtype", "f16")
+        subprocess.run([llama_cpp.program("llama-quantize"), f16, file, "Q4_K_M", "2"], capture_output=True, check=True)
+        net.add_release(dcnr.pretrained(file), "gguf")
+        for base in ("int8", "gguf"):
+            run = net.train(base, net.add_data(known[:400], like=base, split=0.0), **TRAINING)
+            run.wait(progress=False)
+            net.promote(run.id, f"{base}-dates")
+            answers[base] = [answer(partial(ask_gateway, local), talk, f"{base}-dates")[0] for talk in talks]
+        command("model", "export-gguf", "gguf-dates", adapter)
+    with llama_cpp.llama_server(file, "--lora", adapter) as server:
+        answers["llama.cpp"] = [answer(server.ask, talk)[0] for talk in talks]
+    expected = [example["messages"][-1]["content"] for example in known[400:]]
+    right = {name: sum(map(operator.eq, texts, expected)) for name, texts in answers.items()}
+    same = sum(map(operator.eq, answers["gguf"], answers["llama.cpp"]))
+    print(f"right of 50: {right}; llama.cpp's answers that equal DCNR's: {same}")  # noqa: T201
+    assert right["gguf"] >= right["int8"] - 3
+    assert same >= 47
