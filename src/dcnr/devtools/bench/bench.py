@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from dcnr.cli.flags import headings
 from dcnr.cli.show.output import print_json
 from dcnr.errors import UsageError
 
@@ -49,6 +50,7 @@ WITH_LORA = {
 WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 
 
+@headings({"Models": "model gguf llama_bench lora"})
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
