@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import importlib.util
 import os
@@ -133,8 +134,9 @@ def ollama_manifest(name: str, folders: Iterable[Path]) -> Path | None:
     model, _, tag = name.lower().partition(":")
     words = model.split("/")
     wanted = "/".join([*_OLLAMA_DEFAULTS[: 3 - len(words)], *words, tag or LATEST])
-    manifests = (path for folder in folders for path in sorted((folder / "manifests").glob("*/*/*/*")))
-    return next((path for path in manifests if "/".join(path.parts[-4:]).lower() == wanted), None)
+    # Unlike `Path.glob`, this skips the folder of the Linux service if the user may not enter it.
+    found = (Path(path) for folder in folders for path in glob.glob(f"{glob.escape(str(folder))}/manifests/*/*/*/*"))
+    return next((path for path in found if "/".join(path.parts[-4:]).lower() == wanted), None)
 
 
 def in_ollama(manifest: Path) -> GgufSource:
