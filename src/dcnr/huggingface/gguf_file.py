@@ -127,7 +127,8 @@ class GgufModel:
         """Like :meth:`write`, but only a LoRA adapter of the model, in float32. ``weights`` returns the parameters of an adapter VNode."""
         if self.architecture in ("qwen3", "gemma3"):
             self.remarks.append(f"use llama.cpp or --merge: Ollama 0.24 applies no adapter to {self.architecture}")
-        arrays, mappings = {}, (tensor.source for tensor in self._tensors)
+        arrays: dict[str, Array] = {}
+        mappings = (tensor.source for tensor in self._tensors)
         for name, module in adapted_tensors(self._network, self._match, lora, mappings):
             a, b = module.matrices(weights(module.adapter), lora.rank)
             # llama.cpp divides alpha by each tensor's own rank, which is the sum of those of its targets.
