@@ -1,0 +1,77 @@
+"""LoRA on a GGUF base with real processes: both base precisions, serving the result, its verification, and version 0.3."""
+
+import asyncio
+
+import pytest
+
+import dcnr
+from dcnr.devtools.bench.finetune_quality import served_loss
+from dcnr.errors import UsageError
+from dcnr.runtime.supervisor import LocalNetwork
+from tests.e2e.processes import Processes
+from tests.e2e.test_base_precision import CHATS, command, precision_of
+from tests.e2e.test_frozen import old_command, released
+from tests.huggingface.gguf_files import exported
+from tests.waiting import until
+
+__all__ = ["released"]
+
+OPTIONS = {"steps": 4, "batch_size": 16, "optimizer": dcnr.AdamW(lr=1e-3), "schedule": dcnr.Constant()}
+
+
+def add_base(net, folder):
+    net.add_release(dcnr.pretrained(exported(folder / "files")), "base")
+    return net.add_data(CHATS, name="chats", like="base", split=0.0)
+
+
+async def why_no_replica(address):
+    async with dcnr.AsyncClient(address) as net, net.answers("base") as answers:
+        await answers.model()
+        return answers.reason
+
+
+@pytest.mark.trial
+def test_an_adapter_is_served_as_it_was_trained_and_the_base_stays_frozen(tmp_path, monkeypatch):
+    with LocalNetwork(tmp_path / "network", 1, 2) as local, dcnr.connect(local.address) as net:
+        add_base(net, tmp_path)
+        with pytest.raises(UsageError, match="from a GGUF file, and stay as they are: train an adapter with --lora"):
+            net.train("base", "chats", steps=1)
+        run = net.train("base", "chats", lora=dcnr.LoRA(), checkpoint_every=3, **OPTIONS)
+        run.wait(progress=False)
+        assert precision_of(run) == "int8"
+        net.promote(f"{run.id}@3", "tuned")  # Step 4 has measured the loss of these weights on all examples.
+        examples = list(net.chat_examples(CHATS, "base"))
+        served = [asyncio.run(served_loss(net.address, name, examples)) for name in ("base", "tuned")]
+        assert run.losses[4] < run.losses[1] - 0.1
+        assert served == pytest.approx([run.losses[1], run.losses[4]], abs=0.003)
+        assert len(list(tmp_path.rglob("*.packed"))) == 1, "one file for training, the base and the adapter"
+
+        further = net.train("tuned", "chats", lora=dcnr.LoRA(base_precision="float32"), **OPTIONS | {"steps": 1})
+        further.wait(progress=False)
+        assert further.losses[1] == pytest.approx(run.losses[4], abs=0.003), "torch reads the dequantized weights"
+        monkeypatch.setenv("DCNR_KERNELS", "generic")
+        assert command(net.address, "session", "verify", run.id).endswith(" equal")
+
+
+@pytest.mark.trial
+def test_pnodes_of_version_0_3_or_without_kernels_are_not_chosen(tmp_path, released, monkeypatch):
+    processes = Processes(tmp_path)
+
+    def start(name, *arguments, **variables):
+        with monkeypatch.context() as patch:
+            for key, value in variables.items():
+                patch.setenv(key, value)
+            return processes.start(name, *arguments, "--listen", "127.0.0.1:0", "--insecure")
+
+    try:
+        address = start("orchestrator", "orchestrator", "--store", str(processes.store)).address
+        start("old", "pnode", "--bootstrap", address, PYTHONPATH=released)
+        start("torch", "pnode", "--bootstrap", address, DCNR_KERNELS="torch")
+        with dcnr.connect(address) as net:
+            add_base(net, tmp_path)
+            until(lambda: len(net.nodes()) == 2)
+            assert "2 PNodes: without the native kernels for GGUF weights" in asyncio.run(why_no_replica(address))
+            listed = old_command(released, "model", "list", "--network", address)
+            assert (listed.returncode, "base" in listed.stdout) == (0, True), listed.stderr
+    finally:
+        processes.end()
