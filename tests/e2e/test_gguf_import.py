@@ -9,6 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.cli.hub import with_hub
 from dcnr.cli.main import app
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
@@ -48,13 +49,12 @@ def test_a_file_is_imported_once_and_a_changed_one_again(network, tmp_path):
     assert set(net.weights(second).read("final_norm")["final_norm.weight"]) == {3}
 
 
-@pytest.mark.trial
 def test_a_name_of_ollama_follows_its_file(network, tmp_path, monkeypatch):
     net, _, file = network
     monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))
     for value, count in ((4, 1), (4, 1), (5, 2)):
         add_to_ollama(tmp_path, "registry.ollama.ai/library/small/1b", changed(file, tmp_path / "a.gguf", value))
-        command(net, "generate", "small:1b", "Hello", "--max-tokens", 1)
+        assert set(net.weights(with_hub(net, "small:1b", False)).read("final_norm")["final_norm.weight"]) == {value}
         assert sum("ollama" in info.release.origin for info in net.releases()) == count
 
 
@@ -83,7 +83,7 @@ def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, 
         assert all(part for _, part in hub.downloads)
         command(net, "train", f"hf.co/{name}", "--lora", "--data", data, "--steps", 1, "--yes")
     assert net.sessions()[-1].step == 1
-    command(net, "chat", "somebody/tiny:Q8_0", "--max-tokens", 2, typed="Hello\n")
+    assert with_hub(net, "somebody/tiny:Q8_0", False) == "somebody/tiny:Q8_0"
     command(net, "chat", file, "--max-tokens", 2, typed="Hello\n")
     assert [info.release.name for info in net.releases() if info.used_by] == ["somebody/tiny:Q8_0"]
     assert net.releases()[-1].used_by

@@ -25,7 +25,7 @@ def part(data, size_bytes=None):
         assert 0 <= first <= first + count <= size_bytes
         return data[first : first + count].ljust(count, b"\0")
 
-    return Part(name="a.gguf", size_bytes=size_bytes, read=read)
+    return Part(name="a.gguf", size_bytes=size_bytes, read=read, digest=str)
 
 
 def random_file(path, seed):
