@@ -148,6 +148,7 @@ def test_a_variable_that_libraries_may_read_needs_another_server(servers: ForkSe
         start(servers, folder, "wait", **variables)
         for variables in ({"DCNR_DEBUG": "1"}, {"DCNR_DEBUG": "0"}, {"LANG": "C.UTF-8", "LC_ALL": "C"})
     )
+    assert [process.stdout.readline() for process in (first, same, other)] == [b"waiting\n"] * 3
     parents = [psutil.Process(process.pid).ppid() for process in (first, same, other)]
     assert parents[0] == parents[1] != parents[2]
     assert [end(process) for process in (first, same, other)] == [0, 0, 0]
