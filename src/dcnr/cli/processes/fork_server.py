@@ -41,12 +41,16 @@ _ORCHESTRATOR = (
     "dcnr.dataservice.service",
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.placement.search",
+    "dcnr.roles.orchestrator",
 )
 _PNODE = (
     "dcnr.transport.grpc.data_client",
     "dcnr.compute.executor",
     "dcnr.dataservice.snapshot_store",
     "dcnr.pnode.pnode",
+    "dcnr.compute.data_parallel.executor",
+    "dcnr.roles.pnode",
+    "dcnr.roles.pnode_process",
 )
 
 
