@@ -64,14 +64,15 @@ def test_one_pnode_serves_and_trains_within_its_memory(tmp_path, config, memory_
         file.unlink()
         report("imported")
         assert [example.length for example in net.chat_examples(records, serve_load.NAME)] == [TOKENS]
-        with sampled_memory(local.pnodes[0].pid) as serving, serve_load.connected(local) as connection:
-            answer = serve_load.complete(connection, prompt=serve_load.PROMPT, max_tokens=8, min_tokens=8)
-        report("served", serving)
         with sampled_memory(local.pnodes[0].pid) as training:
             dataset = net.add_data(records, like=serve_load.NAME, split=0.0)
             run = net.train(serve_load.NAME, dataset, lora=dcnr.LoRA(), steps=1, batch_size=1)
             run.wait(progress=False)
         report(f"trained with the loss {run.losses[1]:.3f}", training)
+        # Serving comes second, because a session would wait for the memory of a replica.
+        with sampled_memory(local.pnodes[0].pid) as serving, serve_load.connected(local) as connection:
+            answer = serve_load.complete(connection, prompt=serve_load.PROMPT, max_tokens=8, min_tokens=8)
+        report("served", serving)
         assert answer["usage"]["completion_tokens"] == 8
         assert np.isfinite(run.losses[1])
     assert max(serving + training) <= memory_bytes
