@@ -143,6 +143,7 @@ def attend(
         kv_head, row = unit // rows, unit % rows
         table, position = tables[locations[row].load(0)], locations[row].load(1)
         oldest, last_page = at_least(position + 1 - window, 0), position // PAGE
+        next_unit = cache[tables[locations[(unit + 1) % rows].load(0)].load(0), (unit + 1) // rows].pointer
         for head in loop(kv_head * group, (kv_head + 1) * group, _QUERIES):
             count = at_most((kv_head + 1) * group - head, _QUERIES)
             for query in loop(0, count):
@@ -151,7 +152,8 @@ def attend(
                     y[row, head + query].write(at, zeros())
             for number in loop(oldest // PAGE, last_page + 1):
                 page, following = table.load(number), table.load(at_most(number + 1, last_page))
-                prefetcher = Prefetcher(Variable(cache[following, kv_head].pointer), step_bytes(cache.kind))
+                ahead = select(number < last_page, cache[following, kv_head].pointer, next_unit)
+                prefetcher = Prefetcher(Variable(ahead), step_bytes(cache.kind))
                 visible = at_least(oldest - number * PAGE, 0), at_most(position + 1 - number * PAGE, PAGE)
                 own = Array(queries[row, head].pointer, queries.kind, (count, padded))
                 for at in loop(0, visible[1], PANEL):

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache
 from typing import Final
 
 import numpy as np
@@ -81,29 +80,25 @@ class PackedBlock:
     panel: Value
     index: Value
 
-    def word(self, chunk: Index, number: int, first: int, columns: int) -> Value:
-        """Returns one word of a chunk's codes for ``columns`` rows of the panel from ``first`` on, as int16 [columns, 2]."""
-        return self._load((chunk * self.kind.bits + number) * (4 * ROWS), I16, 2, first, columns)
+    def levels(self, chunk: Index, step: int, first: int, raised: int = 0) -> Value:
+        """Returns a register with the levels of pair ``step`` of a chunk's inputs times ``2**raised``, for the panel's rows from ``first`` on."""
+        bits, columns = self.kind.bits, target().vector_bytes // 4
+        word, shift = divmod(step * bits, _WORD_BITS)
 
-    def levels(self, chunk: Index, columns: int) -> Iterator[list[Value]]:
-        """Yields the levels of each pair of a chunk's inputs, as int16 [columns, 2] for every ``columns`` rows of the panel."""
-        bits = self.kind.bits
-        load = cache(lambda word, first: self.word(chunk, word, first, columns))
+        def load(number: int) -> Value:
+            return self._load((chunk * bits + number) * (4 * ROWS), I16, 2, first, columns)
 
-        def level(step: int, first: int) -> Value:
-            word, shift = divmod(step * bits, _WORD_BITS)
-            code = load(word, first).shifted_down(shift)
-            if shift + bits > _WORD_BITS:
-                code |= load(word + 1, first) << (_WORD_BITS - shift)
-            code &= 2**bits - 1
-            return look_up(self.kind.codebook, code) if self.kind.codebook else code
-
-        for step in range(_STEPS):
-            yield [level(step, first) for first in range(0, PANEL, columns)]
+        codes = load(word).shifted_down(shift - raised)
+        if shift + bits > _WORD_BITS:
+            codes |= load(word + 1) << (_WORD_BITS - shift)
+        codes &= (2**bits - 1) << raised
+        return look_up(self.kind.codebook, codes) if self.kind.codebook else codes
 
     def pairs(self, chunk: Index) -> Iterator[Value]:
-        """Yields :meth:`levels` as int16 [PANEL, 2], without their zero point."""
-        return (concatenate(parts) - self.kind.zero_point for parts in self.levels(chunk, target().vector_bytes // 4))
+        """Yields the levels of each pair of a chunk's inputs as int16 [PANEL, 2], without their zero point."""
+        firsts = range(0, PANEL, target().vector_bytes // 4)
+        for step in range(_STEPS):
+            yield concatenate([self.levels(chunk, step, first) for first in firsts]) - self.kind.zero_point
 
     def subscales(self, group: Index, kind: str = I32) -> Value:
         """Returns the subscales of a group of the block as integers [PANEL]."""

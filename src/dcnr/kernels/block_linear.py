@@ -1,21 +1,22 @@
 """The kernels of a linear layer whose matrix has a quantized GGUF type (:mod:`dcnr.kernels.block_layout`).
 
 The sum of a block's integer products, times their subscales, is exact in int32: a subscale times a level is at most 4,096, and a span of
-activations has a Euclidean length of at most 32,000, so the Cauchy-Schwarz inequality bounds it. Therefore a single token can read the
-packed codes directly, and several tokens a tile of unpacked ones, with the same bits.
+activations has a Euclidean length of at most 32,000, so the Cauchy-Schwarz inequality bounds it. Therefore a few tokens can read the
+packed codes directly, and more tokens a tile of unpacked ones, with the same bits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import chain
 from typing import Final
 
 from dcnr.kernels.arithmetic import at_least, at_most, fma, fold, int16_scale, largest_magnitude, sqrt, square, to_int16
 from dcnr.kernels.binding import Kernel, blocks, kernel
 from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock
-from dcnr.kernels.dots import Prefetcher, RegisterSums, cases, dots, most_rows, row_word
+from dcnr.kernels.dots import Prefetcher, RegisterSums, cases, dots, most_rows, registers_per_row, row_word
 from dcnr.kernels.language import (
     F32,
     I16,
@@ -113,9 +114,9 @@ def matmul(kind: TensorType) -> Kernel:
                     start = PackedBlock(kind, weights, panel, span * (SPAN // kind.block))
                     count = at_most(weights.size(2) - start.index, SPAN // kind.block)
                     operands = start, count, x[span].rows(top, top + rows), sums[span].rows(top, top + rows), totals
-                    with when(rows.equals(1)):
-                        _add_one_row(*operands)
-                    with when(rows > 1):
+                    with when(rows <= _few(kind)):
+                        _add_few_rows(*operands)
+                    with when(rows > _few(kind)):
                         _add_rows(*operands)
                 for row in loop(0, rows):
                     result = totals[row].load(0, PANEL) * scales.load(top + row) + bias[panel].load(0, PANEL)
@@ -124,48 +125,65 @@ def matmul(kind: TensorType) -> Kernel:
     return block_matmul
 
 
-def _add_one_row(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
-    """Adds the products of one token with the ``count`` blocks of a span to ``totals``. The codes are unpacked in registers."""
-    kind, chunks = first.kind, first.kind.block // CHUNK
-    chunk_bytes = ROWS * kind.packed_block_bytes // chunks
+def _has_nibbles(kind: TensorType) -> bool:
+    """Whether a type's levels are its 4-bit codes, which are the cheapest to unpack."""
+    return kind.bits == 4 and not kind.codebook
+
+
+def _few(kind: TensorType) -> int:
+    """Returns the number of tokens up to which a tile of unpacked weights does not pay."""
+    return 4 if _has_nibbles(kind) else 1
+
+
+def _add_few_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
+    """Adds the products of a few tokens with the ``count`` blocks of a span to ``totals``. The codes are unpacked in registers."""
+    kind, rows, chunks = first.kind, x.size(0), first.kind.block // CHUNK
+    chunk_bytes, products = ROWS * kind.packed_block_bytes // chunks, scratch(I32, _few(kind), PANEL)
     for index in loop(0, count):
-        block, total = replace(first, index=first.index + index), Variable(zeros(I32))
-        for chunk in loop(0, chunks):
-            block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
-            inputs = Array(x[0].address(index * kind.block + chunk * CHUNK), I16, ())
-            multiply = _nibble_products if kind.bits == 4 and not kind.codebook else _level_products
-            for number, products in enumerate(multiply(block, chunk, inputs)):
-                group = chunk * (CHUNK // kind.group) + number
-                if kind.zero_point:
-                    products -= _sum_of(kind, sums[0], index, group).cast("fptosi", I32) * kind.zero_point
-                total.add(products * block.subscales(group) if kind.subscales else products)
-        _add_block(kind, totals[0], total.get().cast("sitofp", F32), _factors(block), sums[0], index)
+        block = replace(first, index=first.index + index)
+        for height in cases(select(rows > 2, 4, rows), [height for height in (1, 2, 4) if height <= _few(kind)]):
+            lines = [at_most(rows - 1, line) for line in range(height)]
+            for line in range(height):
+                products[line].store(0, zeros(I32))
+            for chunk in loop(0, chunks):
+                block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
+                inputs = [Array(x[line].address(index * kind.block + chunk * CHUNK), I16, ()) for line in lines]
+                for number in range(CHUNK // kind.group):
+                    group = chunk * (CHUNK // kind.group) + number
+                    for line, product in enumerate(_group_products(block, chunk, number, inputs)):
+                        if kind.zero_point:
+                            product -= (
+                                _sum_of(kind, sums[lines[line]], index, group).cast("fptosi", I32) * kind.zero_point
+                            )
+                        if kind.subscales:
+                            product *= block.subscales(group)
+                        products[line].store(0, products[line].load(0, PANEL) + product)
+        factors = _factors(block)
+        for row in loop(0, rows):
+            _add_block(kind, totals[row], products[row].load(0, PANEL).cast("sitofp", F32), factors, sums[row], index)
 
 
-def _level_products(block: PackedBlock, chunk: Value, x: Array) -> Iterator[Value]:
-    """Yields the dot products of a token's chunk ``x`` with the levels of each group of that chunk, as int32 [PANEL]."""
-    registers = RegisterSums.of_panel()
-    for step, levels in enumerate(block.levels(chunk, registers[0].columns)):
-        word = row_word(x, step)
-        for register, part in zip(registers, levels, strict=True):
-            register.add(part, word)
-        if (2 * step + 2) % block.kind.group == 0:
-            yield concatenate([register.take() for register in registers])
-
-
-def _nibble_products(block: PackedBlock, chunk: Value, x: Array) -> Iterator[Value]:
-    """Like :func:`_level_products` for plain 4-bit codes, with one instruction per code instead of two: a word's inner nibbles are only
-    masked, and their sums are shifted afterwards, as in Horner's method."""
-    registers = RegisterSums.of_panel()
-    for nibble in (2, 1, 0, 3):
-        for number in range(4):
-            word = row_word(x, 4 * number + nibble)
-            for at, register in enumerate(registers):
-                codes = block.word(chunk, number, at * register.columns, register.columns)
-                register.add(codes.shifted_down(12) if nibble == 3 else codes & (15 << 4 * nibble), word)
-        for register in registers if nibble in (1, 2) else ():
-            register.shift_down(4)
-    yield concatenate([register.take() for register in registers])
+def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequence[Array]) -> list[Value]:
+    """Returns, for each token's chunk in ``rows``, its dot products with the levels of that chunk's group ``number``, as int32 [PANEL]."""
+    kind, columns, registers = block.kind, target().vector_bytes // 4, registers_per_row(len(rows))
+    steps = range(number * kind.group // 2, (number + 1) * kind.group // 2)
+    # A word's inner nibbles are only masked, and their sums are shifted afterwards, as in Horner's method. That saves an instruction each.
+    raised = {step: (0, 4, 8, 0)[step % 4] if _has_nibbles(kind) else 0 for step in steps}
+    results: list[list[Value]] = [[] for _ in rows]
+    for first in range(0, PANEL, registers * columns):
+        sums = [[RegisterSums(I32) for _ in range(registers)] for _ in rows]
+        for bits in sorted(set(raised.values()), reverse=True):
+            for step in (step for step in steps if raised[step] == bits):
+                levels = [block.levels(chunk, step, first + at * columns, bits) for at in range(registers)]
+                for row, row_sums in zip(rows, sums, strict=True):
+                    word = row_word(row, step)
+                    for part, register in zip(levels, row_sums, strict=True):
+                        register.add(part, word)
+            for register in chain(*sums) if bits else ():
+                register.shift_down(4)
+        for result, row_sums in zip(results, sums, strict=True):
+            result += (register.take() for register in row_sums)
+    return [concatenate(result) for result in results]
 
 
 def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:

@@ -67,6 +67,11 @@ def most_rows() -> int:
     return {64: 8, 32: 6, 16: 4}[target().vector_bytes]
 
 
+def registers_per_row(rows: int, width: int = PANEL) -> int:
+    """The number of registers for each row's sums. If they do not hold ``width`` columns, a panel is read in several passes."""
+    return min(4 * width // target().vector_bytes, {1: 8, 2: 4}.get(rows, 2))
+
+
 def cases(count: Value, possible: Sequence[int]) -> Iterator[int]:
     """A switch: the body of ``for rows in cases(..)`` is traced for each possible value of ``count``."""
     for case in possible:
@@ -85,9 +90,7 @@ def dots(
     integers, pair, count = rows[0].kind == I16, pair_of(planes.kind), planes.shape[0]
     assert integers == (pair == 2)
     assert isinstance(count, int)
-    # Columns per register. If the sums of all columns do not fit into the registers, the panel is read in several passes.
-    columns = target().vector_bytes // 4
-    registers = min(width // columns, {1: 8, 2: 4}.get(len(rows), 2))
+    columns, registers = target().vector_bytes // 4, registers_per_row(len(rows), width)
     passes = width // (columns * registers)
     stride_bytes = planes.step * BYTES[planes.kind] if prefetcher.stride_bytes is None else prefetcher.stride_bytes
     results: list[list[Value]] = [[] for _ in rows]
@@ -121,14 +124,9 @@ class RegisterSums:
     """The running dot products, in int32 or float32, of one row with as many columns as a register holds."""
 
     def __init__(self, kind: str) -> None:
-        self.columns = target().vector_bytes // 4
-        self._zeros = zeros(kind, self.columns if target().x86 or kind == F32 else 2 * self.columns)
+        self._columns = target().vector_bytes // 4
+        self._zeros = zeros(kind, self._columns if target().x86 or kind == F32 else 2 * self._columns)
         self._sums = Variable(self._zeros)
-
-    @staticmethod
-    def of_panel() -> list[RegisterSums]:
-        """Returns the integer sums for all columns of a panel."""
-        return [RegisterSums(I32) for _ in range(4 * PANEL // target().vector_bytes)]
 
     def add(self, weights: Value, x: Value) -> None:
         """Adds the products of a step of the columns with a :func:`row_word`."""
@@ -151,6 +149,6 @@ class RegisterSums:
         """Returns each column's sum, and starts again from zero."""
         sums = self._sums.get()
         self._sums.set(self._zeros)
-        if sums.lanes > self.columns:
+        if sums.lanes > self._columns:
             return sums.pick(range(0, sums.lanes, 2)) + sums.pick(range(1, sums.lanes, 2))
         return sums
