@@ -226,5 +226,6 @@ def test_a_q4_k_m_file_learns_dates_as_int8_does_and_llama_cpp_applies_its_adapt
     right = {name: sum(map(operator.eq, texts, expected)) for name, texts in answers.items()}
     same = sum(map(operator.eq, answers["gguf"], answers["llama.cpp"]))
     print(f"right of 50: {right}; llama.cpp's answers that equal DCNR's: {same}")  # noqa: T201
+    assert right["int8"] >= 35
     assert right["gguf"] >= right["int8"] - 3
     assert same >= 47

@@ -52,9 +52,8 @@ def alone(number):
     return decoder(*filter(None, [number])).step(rows(0), adapters={0: number})[0]
 
 
-@pytest.mark.parametrize("kernels", [True, False])
 @pytest.mark.parametrize("number", LORAS)
-def test_an_adapter_computes_what_its_merged_weights_do(number, kernels):
+def test_an_adapter_computes_what_its_merged_weights_do(number):
     network, weights = trained(number)
     merged = dict(weights)
     for layer, adapter in network.adapters.items():
@@ -64,7 +63,7 @@ def test_an_adapter_computes_what_its_merged_weights_do(number, kernels):
         )
         merged |= {f"{layer}.{name}": matrix for name, matrix in adapter.merged(*own).items()}
     (expected,) = Decoder(NETWORK, merged, precision="float32").step(rows(0, 0, 9))
-    model = decoder(number, precision="float32", backend=None if kernels else Backend(target=None))
+    model = decoder(number, precision="float32")
     (logits,) = model.step(rows(0, 0, 9) + rows(1, 0, 9), adapters={1: number})
     np.testing.assert_allclose(logits[9:], expected, atol=2e-4)
     assert np.abs(logits[:9] - expected).max() > 0.1

@@ -136,7 +136,7 @@ def test_weights_that_are_not_finite_are_refused(name):
 def paths():
     for target in RUNNABLE:
         for name in TENSOR_TYPES:
-            long = target == "avx2" or name not in EVERY_MECHANISM
+            long = name not in EVERY_MECHANISM
             yield pytest.param(name, target, marks=() if target == "native" else pytest.mark.trial(long=long))
 
 

@@ -127,3 +127,19 @@ async def test_replicas_come_and_go_without_changing_or_interrupting_each_other(
     for name in ("a", "base"):
         assert "ended with code -9" in (await pnode.heard[name].until("failed")).reason
     assert len(pnode.children) == 3
+
+
+async def test_a_replica_that_joins_verifies_only_its_adapter(home, start, monkeypatch):  # noqa: F811
+    pnode, verify, verified = PNode(home, start), home.weights.verified, []
+    await pnode.serve("base").until("ready")
+    monkeypatch.setattr(home.weights, "verified", lambda sha256: verified.append(sha256) or verify(sha256))
+    await pnode.serve("a", LoRA(8)).until("ready")
+    base, whole = ({ref.sha256 for ref in order({}, "a", lora).states} for lora in (None, LoRA(8)))
+    assert set(verified) == whole - base
+    await pnode.stop("base", "a")
+
+
+async def test_a_process_without_kernels_does_not_serve_gguf_weights(home, start, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("DCNR_KERNELS", "torch")
+    failed = await PNode(home, start).serve("base").until("failed")
+    assert "GGUF weights need the native kernels" in failed.reason

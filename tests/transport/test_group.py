@@ -113,7 +113,7 @@ async def test_a_machine_that_does_not_fit_is_refused(secret, own, reason):
 
 
 async def test_a_machine_of_another_class_joins_for_an_int8_base_and_one_without_kernels_for_the_rest():
-    own, changes = replace(OWN, features=(LORA_INT8,)), asyncio.Queue()
+    own, changes = replace(OWN, features=(LORA_INT8, "gguf")), asyncio.Queue()
     leader = Leader(GroupCredentials(SECRET), own, changes.put_nowait)
     address, lent = f"127.0.0.1:{await leader.listen('127.0.0.1:0')}", []
     try:

@@ -58,7 +58,10 @@ def evaluate(
         int, typer.Option(min=0, max=SAMPLES_MOST, help="Also show the models' answers to this many chat examples.")
     ] = 0,
     precision: Annotated[
-        str, typer.Option(help="Weight format: float32, fp16, or int8, which needs a quarter of the memory.")
+        str,
+        typer.Option(
+            help="Weight format: float32, fp16, or int8, which needs a quarter of the memory. GGUF weights keep theirs."
+        ),
     ] = "float32",
     data_from: DataFromOption = "",
     yes: YesOption = False,

@@ -63,7 +63,7 @@ ApiKeyFileOption = Annotated[
 ServePrecisionOption = Annotated[
     str,
     typer.Option(
-        help="Precision of the served weights: int8 (the default), or fp16 or float32, which are more exact and slower.",
+        help="Precision of the served weights: int8 (the default), or fp16 or float32, which are more exact and slower. GGUF weights keep theirs.",
         show_default=False,
     ),
 ]

@@ -145,8 +145,11 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -
     return from_source(net, found, context_most=context_most, yes=yes).release.name
 
 
-def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> ReleaseInfo | None:
-    """Returns the release if this model was already imported under ``name``. Raises :class:`UsageError` if something else has the name."""
+def _imported(
+    net: Client, name: str, origin: Mapping[str, str | int], context: int | None = None
+) -> ReleaseInfo | None:
+    """Returns the release if this model was already imported under ``name``. Raises :class:`UsageError` if something else has the name,
+    or if it is to be imported again with a ``context``."""
     from dcnr.roles.model_sources import exact_release
 
     known = exact_release(net, name)
@@ -154,6 +157,11 @@ def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> Releas
         net.check_release(name)
     elif any(known.release.origin.get(key) != value for key, value in origin.items()):
         raise UsageError(f"name: {name!r} is the name of another release, choose another one", argument="name")
+    elif context is not None:
+        raise UsageError(
+            f"name: there is a release {name!r} already: choose another name for one with --context {context}",
+            argument="name",
+        )
     return known
 
 
@@ -170,12 +178,7 @@ def from_hub(
     from dcnr.huggingface import hub, read_definition, read_pretrained
 
     name = name or on_hub.name
-    if (known := _imported(net, name, on_hub.origin)) is not None:
-        if context is not None:
-            raise UsageError(
-                f"name: there is a release {name!r} already: choose another name for one with --context {context}",
-                argument="name",
-            )
+    if (known := _imported(net, name, on_hub.origin, context)) is not None:
         warn(f"{name} is there already")
         warn_of_old_import(net, known.release)
         return known
@@ -206,7 +209,7 @@ def _from_gguf(
     if not name and exact_release(net, name := str(origin["gguf"])) is not None and context is None:
         warn(f"the release {name} has other weights than this file, which gets a name of its own")
         name += f"-{str(origin['digest'])[:8]}"
-    _imported(net, name, {"digest": origin["digest"]})
+    _imported(net, name, {"digest": origin["digest"]}, context)
     if source.on_hub is not None:
         left = hub.left_bytes(source.on_hub)
         print_understood({"file": str(origin["file"]), **_facts(source.on_hub, left, model.definition, net)})

@@ -149,7 +149,8 @@ def show(
             "name": definition.name,
             "vnodes": len(definition.nodes),
             "kernel groups": len(analysed.groups),
-            "parameter bytes": f"{parameters:,}",
+            "parameter bytes": f"{parameters:,}" + " if dequantized" * analysed.gguf,
+            **({"tensor types": ", ".join(analysed.tensor_types)} if analysed.gguf else {}),
             **_lengths(analysed),
         }
     )

@@ -15,6 +15,7 @@ from typing import Any
 
 from gguf import TokenType
 
+from dcnr.config import LIMITS
 from dcnr.errors import InvalidData
 from dcnr.huggingface import gguf_tokenizer_table as table
 from dcnr.huggingface.named_templates import merged_templates
@@ -82,8 +83,8 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
         *(number for number in _array(metadata, "eos_token_ids", int) if 0 <= number < len(words)),  # Ollama's key.
         *(ids[word] for word in added if word in table.END_NAMES),
     ]
-    if not 1 <= len(ends := list(dict.fromkeys(ends))) <= _ADDED_MOST:
-        raise _invalid("eos_token_id", f"{len(ends):,} end tokens", f"1 to {_ADDED_MOST:,}")
+    if not 1 <= len(ends := list(dict.fromkeys(ends))) <= LIMITS.max_stop_tokens:
+        raise _invalid("eos_token_id", f"{len(ends):,} end tokens", f"1 to {LIMITS.max_stop_tokens}")
     generation = {
         **{f"{name}_id": known[key] for key, name in _NAMED.items() if key in known and key != "unknown"},
         "eos_token_id": ends,

@@ -59,7 +59,7 @@ def read_adapter(
 
 
 def adapter_operations(
-    adapter: ServedAdapter, sites: Sequence[AdapterSite], owners: NDArray, owner: int, target: Target | None
+    adapter: ServedAdapter, sites: Sequence[AdapterSite], owners: NDArray, owner: int, target: Target
 ) -> Iterator[tuple[int, Operation]]:
     """Yields the operations that add an adapter's products for the tokens whose entry in ``owners`` is ``owner``, each with the index of
     the base's operation that it follows. Raises :class:`ComputeError` if an adapted matrix has no site."""
@@ -71,9 +71,6 @@ def adapter_operations(
                 raise ComputeError(f"the adapter of VNode {layer} cannot be served beside its weights: merge it")
             first, repeats = site.firsts[pair.part.matrix] + pair.part.first, len(site.x) // len(owners)
             y = site.y[:, first : first + pair.part.rows]
-            if target is None:
-                yield site.after, _without_kernels(pair, site.x, y, owners, owner)
-                continue
             if (shape := (len(y), len(pair.a))) not in lows:
                 lows[shape] = aligned(shape, np.float32)
             common: dict[str, NDArray | int] = {
@@ -96,11 +93,3 @@ def known_answer(target: Target) -> str:
     operations = adapter_operations({site.vnode: [pair]}, [site], np.array([1, 0, 1], np.int64), 1, target)
     programs([operation for _, operation in operations], len(x), 1, target)[0](len(x))
     return hashlib.sha256(y.tobytes()).hexdigest()[:12]
-
-
-def _without_kernels(pair: ServedPair, x: NDArray, y: NDArray, owners: NDArray, owner: int) -> Operation:
-    def run(count: int) -> None:
-        for row in np.flatnonzero(np.repeat(owners[:count] == owner, len(x) // len(owners))):
-            y[row] += ((pair.a * x[row]).sum(axis=1)[:, None] * pair.b).sum(axis=1).ravel()[: y.shape[1]]
-
-    return run

@@ -142,9 +142,11 @@ class Decoder:
     def add_adapter(self, number: int, adapter: ServedAdapter) -> None:
         """Makes an adapter available to :meth:`step`. Number 0 applies by default. Raises :class:`ComputeError` if it does not fit, or
         if its kernels compute wrongly on this machine."""
-        if adapter and (target := self.backend.target) is not None and known_answer(target) != KNOWN_ANSWER:
+        target = self.backend.target
+        assert target is not None, "only GGUF weights have unmerged adapters, and they need the kernels"
+        if adapter and known_answer(target) != KNOWN_ANSWER:
             raise ComputeError(f"the kernels of adapters fail their known-answer test on this CPU ({target.cpu})")
-        self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, self.backend.target)]
+        self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, target)]
         self._programs.clear()
 
     def remove_adapter(self, number: int) -> None:

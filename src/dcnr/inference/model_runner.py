@@ -114,6 +114,8 @@ def load(
     """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of packed weights."""
     network, precision = rewritten(written, SERVING), settings["precision"]
     given, backend = backend, backend_for(network, backend)
+    if written.gguf and backend.target is None:
+        raise ComputeError(f"GGUF weights need the native kernels, which cannot be used here: {backend.fallback}")
     if backend != given:
         logger.warning("the native kernels are not used for this model: %s", backend.fallback)
     stages, stage = settings["parts"], settings["part"]

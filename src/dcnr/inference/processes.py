@@ -12,6 +12,7 @@ import hmac
 import json
 import logging
 import sys
+from collections import ChainMap
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
@@ -64,6 +65,8 @@ class _Replica:
     context: int
     vocabulary: int = 0
     responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
+    files: dict[Sha256, str] = field(default_factory=dict)
+    """The paths of the replica's weights that have been verified."""
     stopping: bool = False
     failure: str = ""
     """Why the process has given up this replica, but not the others."""
@@ -238,16 +241,17 @@ class ServingProcesses:
         """Returns the path of each VNode's weights file, after downloading those that the home lacks."""
         states = replica.model.states
         whole, done = max(sum(state.size_bytes for state in states), 1), 0
-        files: dict[str, str] = {}
+        # Hashing a shared base again would read gigabytes beside the responses of its process.
+        siblings = ChainMap(*(other.files for other in self._running.values() if other.process is replica.process))
         for state in states:
-            path = await asyncio.to_thread(self._home.weights.verified, state.sha256)
+            path = siblings.get(state.sha256) or await asyncio.to_thread(self._home.weights.verified, state.sha256)
             if path is None:
                 data = await self._download(replica, state)
                 path = await asyncio.to_thread(self._home.weights.keep, state.sha256, data)
-            files[state.vnode] = path
+            replica.files[state.sha256] = path
             done += state.size_bytes
             replica.update(progress=FETCHED * done / whole)
-        return files
+        return {state.vnode: replica.files[state.sha256] for state in states}
 
     @staticmethod
     async def _download(replica: _Replica, state: StateRef) -> bytes:

@@ -29,6 +29,7 @@ from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, Pause
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
+from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.audit.misbehaving import announced
 from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
@@ -312,10 +313,12 @@ class PNodeProcess:
         self.offer_changed.set()
 
     def emit(self, kind: str, session: str | None, data: Mapping[str, Any]) -> None:
-        """Logs an event of the state machine. If the int8 kernels have failed, the PNode registers again without their feature."""
+        """Logs an event of the state machine. If the int8 kernels have failed, the PNode registers again without their features."""
         self.sink.emit(kind, session, data)
         if kind == INT8_WITHDRAWN:
-            features = tuple(name for name in self.capabilities.features if name != LORA_INT8)
+            features = tuple(
+                name for name in self.capabilities.features if name not in (LORA_INT8, GGUF_FORMAT.feature)
+            )
             self.capabilities = replace(self.capabilities, features=features)
             self.offer_changed.set()
 

@@ -163,7 +163,7 @@ class LocalReplicas:
             missing_bytes -= self._shrink(memory, missing_bytes)
 
     def _shrink(self, memory: _Reservation, missing_bytes: int) -> int:
-        """Takes up to ``missing_bytes`` or a little more from one process, and returns how many."""
+        """Takes ``missing_bytes`` from one process if it can, and half of what it could then still spare. Returns how many."""
         before = memory.reserved_bytes
         if (taken := min(missing_bytes, self._spare_bytes(memory))) > 0:
             self._resize(memory, before - taken)

@@ -17,6 +17,7 @@ from dcnr.machine import Computed, Member
 from dcnr.membership.identity import TLS_NAME
 from dcnr.membership.reachability import join_address
 from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.protocol.messages import Capabilities
 from dcnr.runtime.keys import group_certificate
 from dcnr.runtime.ports import Executor, Parcel
@@ -141,7 +142,9 @@ class Leader:
                 f"{offer.numeric_class[:8]}. Install the same DCNR and torch on both, and for x86 CPUs of different types start "
                 "the leader with --portable"
             )
-        if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features, LORA_INT8}:
+        # A machine without kernels takes part in sessions on a float32 base, and no group machine serves.
+        optional = LORA_INT8, GGUF_FORMAT.feature
+        if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features, *optional}:
             return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
         if min(offer.memory_bytes, offer.threads) < 1 or not offer.gflops > 0:
             return "a group machine must offer memory and a thread"
