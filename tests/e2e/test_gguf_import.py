@@ -2,7 +2,11 @@
 
 import json
 import os
+import re
 import shutil
+import subprocess
+import sys
+from urllib.request import Request, urlopen
 
 import numpy as np
 import pytest
@@ -87,3 +91,26 @@ def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, 
     command(net, "chat", file, "--max-tokens", 2, typed="Hello\n")
     assert [info.release.name for info in net.releases() if info.used_by] == ["somebody/tiny:Q8_0"]
     assert net.releases()[-1].used_by
+
+
+@pytest.mark.trial
+def test_the_api_answers_to_the_name_in_ollama_that_was_served(network, tmp_path, monkeypatch):
+    net, _, file = network
+    monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))
+    known = changed(file, tmp_path / "known.gguf", 6)
+    command(net, "model", "import-gguf", known)
+    add_to_ollama(tmp_path, "registry.ollama.ai/library/pirate/latest", known, "system")
+    refusal = command(net, "train", "pirate", "--data", __file__, "--steps", 1, fails=True)
+    assert "error: the weights of this model are from a GGUF file" in refusal
+    assert "not the system prompt of its Modelfile" in refusal
+    assert "pirate:latest has the weights of the release known" in refusal
+    arguments = [sys.executable, "-m", "dcnr.cli.main", "serve", "pirate", "--port", "0", "--network", net.address]
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            url = re.search(r"^serving known at (\S+)", server.stdout.readline())[1]
+            for name in ("pirate", "pirate:latest", "known"):
+                body = json.dumps({"model": name, "prompt": "Hello", "max_tokens": 1}).encode()
+                with urlopen(Request(f"{url}/completions", body, {"Content-Type": "application/json"})) as answer:
+                    assert json.load(answer)["model"] == name
+        finally:
+            server.terminate()

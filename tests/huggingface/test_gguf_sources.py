@@ -210,7 +210,7 @@ def test_a_model_of_ollama_is_found_by_its_name(stored, given, name, file, ollam
 
 
 def test_what_ollama_lacks_or_adds_is_named(file, ollama_models):
-    with pytest.raises(UnknownName, match=f"Ollama has no model tiny:1b .* in {ollama_models}: run `ollama pull"):
+    with pytest.raises(UnknownName, match=f"Ollama has no model tiny:1b .* in {ollama_models}: .* run `ollama pull"):
         dcnr.pretrained("tiny:1b")
     manifest = add_to_ollama(ollama_models, "registry.ollama.ai/library/tiny/1b", file, "adapter")
     with pytest.raises(InvalidData, match="found a LoRA adapter"):

@@ -203,8 +203,12 @@ def _from_gguf(
     from dcnr.roles.model_sources import exact_release
 
     model, origin = read_gguf(source, context=context, context_most=context_most), source.origin()
+    for remark in model.remarks:
+        warn(remark)
     for known in net.releases() if context is None else ():
         if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name):
+            if known.release.name != origin["gguf"]:
+                warn(f"{origin['gguf']} has the weights of the release {known.release.name}, which is used")
             return known
     if not name and exact_release(net, name := str(origin["gguf"])) is not None and context is None:
         warn(f"the release {name} has other weights than this file, which gets a name of its own")
@@ -215,8 +219,6 @@ def _from_gguf(
         print_understood({"file": str(origin["file"]), **_facts(source.on_hub, left, model.definition, net)})
         if left:
             _ask(f"Download {source.name}?", yes)
-    for remark in model.remarks:
-        warn(remark)
     with progress_bar() as progress:
         return net.add_release(model.fetched(progress), name=name, on_progress=progress)
 

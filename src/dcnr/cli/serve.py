@@ -89,6 +89,8 @@ def serve(
             keys_for=CommunityKeys(state / "gateway").open,
             precision=serve_precision,
             model=target,
+            # Clients ask for the name that was typed, such as one in Ollama, whose release may have another.
+            model_aliases=(name, f"{name}:latest") if name not in ("", target) else (),
             warn=warn,
             ready=lambda at: say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)"),
         )

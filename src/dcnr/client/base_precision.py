@@ -40,6 +40,6 @@ def with_base_precision(
         reason = why_no_int8_base(written) or why_older_pnodes_are_needed(written, recipe, nodes)
     precision = FLOAT32 if reason else INT8
     if written.gguf and not reason:
-        reason = "its kernels read the GGUF weights as they are, and give equal bits on every CPU"
+        reason = "that gives equal bits on every CPU. It does not convert GGUF weights, which are read as they are"
     reason = reason or "it is faster, needs less memory, and gives equal bits on every CPU"
     return recipe.lora.on_base(precision), f"{precision}, because {reason}"

@@ -150,7 +150,8 @@ def in_ollama(manifest: Path) -> GgufSource:
                 digests.setdefault(kind.removeprefix(_OLLAMA_LAYER), []).append(digest[-64:])
     if "adapter" in digests or "model" not in digests:
         found = "a LoRA adapter on another model" if "adapter" in digests else "no GGUF file, as for a cloud model"
-        raise InvalidData(f"{name} in Ollama: found {found}, expected a complete model in a GGUF file")
+        advice = ". Merge the two with `llama-export-lora`, and import the result" * ("adapter" in digests)
+        raise InvalidData(f"{name} in Ollama: found {found}, expected a complete model in a GGUF file{advice}")
     unused = " and ".join(what for kind, what in _OLLAMA_UNUSED.items() if kind in digests)
     return GgufSource(
         name=name,

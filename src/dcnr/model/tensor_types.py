@@ -114,9 +114,8 @@ def check_frozen(definition: Definition, lora: LoRA | None) -> None:
     """Raises :class:`UsageError` if a session without LoRA would change weights that have a GGUF tensor type."""
     if lora is None and any(node.config.get(TENSOR_TYPES_KEY) for node in definition.nodes):
         raise UsageError(
-            f"the weights of {definition.name!r} are from a GGUF file, and stay as they are: train an adapter with --lora. To train all "
-            "weights, import the original model instead",
-            argument="lora",
+            "the weights of this model are from a GGUF file, and stay as they are: train an adapter with --lora. To train all weights, "
+            "import the original model instead"
         )
 
 

@@ -51,6 +51,8 @@ class GatewayOptions:
     public_url: str = ""
     tls: ssl.SSLContext | None = None
     model: str = ""
+    model_aliases: tuple[str, ...] = ()
+    """Further names by which requests may ask for ``model``."""
     warn: Callable[[str], None] = logger.warning
     ready: Callable[[str], None] = lambda address: None
 
@@ -85,6 +87,7 @@ async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
     ):
         people = People(client, _read_examples, client.limits)
         if model:
+            models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
         local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)

@@ -125,6 +125,7 @@ def _not_found(text: str) -> UsageError | UnknownName:
     if is_gguf_name(text) or text.startswith((".", "/", "~")):
         return UsageError(f"file not found: {text}")
     return UnknownName(
-        f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: run `ollama pull {text}`, or set "
+        f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: give the name with its tag as `ollama list` "
+        f"shows it, run `ollama pull {text}`, or set "
         "the variable OLLAMA_MODELS to the folder of its models"
     )

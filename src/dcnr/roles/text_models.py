@@ -167,6 +167,8 @@ class TextModels:
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
         self._kept = ExitStack()
+        self.aliases: dict[str, str] = {}
+        """Further names by which requests may ask for a model."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -216,7 +218,7 @@ class TextModels:
         )
 
     async def model(self, name: str) -> TextModel:
-        model = await self._model(name)
+        model = await self._model(self.aliases.get(name, name))
         if model.release is not None and model.release.name not in self._checked:
             self._checked.add(model.release.name)
             if model.advice:
