@@ -26,9 +26,9 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.network import VNodeInfo
 from dcnr.model.positions import declared_length
-from dcnr.model.tensor_types import TENSOR_TYPES, is_quantized, with_tensor_types
+from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
 from dcnr.session.release import TEMPLATE_CHARACTERS
-from dcnr.session.state_format import encode_header
+from dcnr.session.state_format import encode_header, weight_entry
 
 _CHUNK_BYTES = 1 << 22
 """Size of the rows that are read at once, so that a tensor is in memory only as part of its VNode's object."""
@@ -74,14 +74,8 @@ class GgufImport(ModelDescription):
                 pieces.append((parameter, first, tensor, begin, count))
                 begin += count
         specs = {spec.name: spec for spec in sorted(info.parameters, key=lambda spec: spec.name)}
-        entries = [
-            (f"param.{name}", "U8", (spec.shape[0], TENSOR_TYPES[spec.tensor_type].row_bytes(spec.shape[1])))
-            if is_quantized(spec)
-            else (f"param.{name}", spec.tensor_type or "F32", spec.shape)
-            for name, spec in specs.items()
-        ]
         stream = io.BytesIO()  # It hands over its buffer without a copy.
-        stream.write(encode_header(entries))
+        stream.write(encode_header([weight_entry(spec) for spec in specs.values()]))
         for parameter, _, tensor, begin, count in sorted(pieces, key=lambda piece: piece[:2]):
             for rows in self._rows(tensor, begin, count):
                 typed = specs[parameter].tensor_type

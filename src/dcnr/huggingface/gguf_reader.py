@@ -20,6 +20,9 @@ from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.gguf_sources import MAGIC, Part
 from dcnr.huggingface.weight_files import Array
+from dcnr.model.tensor_types import TENSOR_TYPES
+from dcnr.runtime.gguf_blocks import scales_of
+from dcnr.runtime.tensors import widened
 
 HEADER_BYTES_MOST = 64 << 20
 """Limit for the size of a header. The largest vocabularies take a quarter of it."""
@@ -32,10 +35,6 @@ _READ_AHEAD_BYTES = 1 << 20
 _TYPES = {kind.value: (kind.name, *sizes) for kind, sizes in gguf.GGML_QUANT_SIZES.items()}
 """Name, weights per block and bytes per block of each tensor type, by its number."""
 _SCALARS = {kind.value: np.dtype(one).newbyteorder("<") for kind, one in gguf.GGUFReader.gguf_scalar_to_np.items()}
-_SCALE_OFFSETS = {"Q4_1": (0, 2), "Q5_1": (0, 2), "Q4_K": (0, 2), "Q5_K": (0, 2), "Q6_K": (208,)}
-"""Byte offsets of the float16 scales in a block, for the types that have others than one at its beginning."""
-_EXPONENTS = {"F32": (2, 0x7F80), "BF16": (0, 0x7F80)}
-"""Offset of the 16 bits with the exponent, and its mask, for the types whose floats are not float16."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,9 +55,8 @@ class GgufTensor:
         """Reads entries of the first dimension as bytes [count, bytes of one]. Raises :class:`InvalidData` if a float is not finite."""
         row_bytes = self.size_bytes // self.shape[0]
         data = np.frombuffer(self.part.read(self.first + first * row_bytes, count * row_bytes), np.uint8)
-        blocks = data.view("<u2").reshape(-1, gguf.GGML_QUANT_SIZES[gguf.GGMLQuantizationType[self.type]][1] // 2)
-        shift, mask = _EXPONENTS.get(self.type, (0, 0x7C00))
-        if any(((blocks[:, (at + shift) // 2] & mask) == mask).any() for at in _SCALE_OFFSETS.get(self.type, (0,))):
+        kind = TENSOR_TYPES[self.type]
+        if not np.isfinite(scales_of(data, kind) if kind.quantized else widened(data.view(kind.dtype))).all():
             raise InvalidData(
                 f"{self.part.name}: {self.name}: found NaN or infinity, expected finite numbers: fetch or convert the file again"
             )

@@ -37,6 +37,8 @@ class TensorType:
     group: int = 32
     zero_point: int = 0
     has_offset: bool = False
+    scale_at: int = 0
+    """Position in a stored block, in bytes, of the scale, which any offset follows."""
     codebook: tuple[int, ...] = ()
 
     @property
@@ -70,7 +72,7 @@ TENSOR_TYPES: Final[Mapping[str, TensorType]] = {
         TensorType(name="Q8_0", block=32, block_bytes=34, bits=8, zero_point=128),
         TensorType(name="Q4_K", block=256, block_bytes=144, bits=4, has_offset=True),
         TensorType(name="Q5_K", block=256, block_bytes=176, bits=5, has_offset=True),
-        TensorType(name="Q6_K", block=256, block_bytes=210, bits=6, group=16, zero_point=32),
+        TensorType(name="Q6_K", block=256, block_bytes=210, bits=6, group=16, zero_point=32, scale_at=208),
         TensorType(name="IQ4_NL", block=32, block_bytes=18, bits=4, zero_point=127, codebook=_IQ4),
         TensorType(name="IQ4_XS", block=256, block_bytes=136, bits=4, zero_point=127, codebook=_IQ4),
         TensorType(name="F16", block_bytes=2, dtype="float16"),

@@ -28,8 +28,7 @@ def decode(data: Array, kind: TensorType) -> Blocks:
     """Splits bytes, as uint8, into the fields of their blocks."""
     data = data.reshape(-1, kind.block_bytes)
     codes: Array
-    end = 2 * (1 + kind.has_offset)
-    scales, rest, subscales = data[:, :end], data[:, end:], data[:, :0]
+    rest, subscales = data[:, 2 * (1 + kind.has_offset) :], data[:, :0]
     match kind.name:
         case "Q8_0":
             codes = rest ^ 128
@@ -45,14 +44,20 @@ def decode(data: Array, kind: TensorType) -> Blocks:
             if kind.bits == 5:
                 codes |= _fields(rest[:, 12:44], 1, 32) * 16
         case "Q6_K":
-            scales, subscales = data[:, 208:], data[:, 192:208]
+            subscales = data[:, 192:208]
             codes = _fields(data[:, :128], 4, 64) | _fields(data[:, 128:192], 2, 32) * 16
         case "IQ4_XS":
             subscales = (_fields(rest[:, 2:6], 4, 1) | _fields(rest[:, :2], 2, 1) * 16) - 32
             codes = _fields(rest[:, 6:], 4, 16)
         case _:
             raise ValueError(f"{kind.name} has no blocks")
-    return Blocks(codes, np.ascontiguousarray(scales).view("<f2"), subscales.view(np.int8))
+    return Blocks(codes, scales_of(data, kind), subscales.view(np.int8))
+
+
+def scales_of(data: Array, kind: TensorType) -> Array:
+    """Returns the scale and any offset of each block in ``data``, as fp16 [blocks, 1 or 2]."""
+    fields = data.reshape(-1, kind.block_bytes)[:, kind.scale_at : kind.scale_at + 2 * (1 + kind.has_offset)]
+    return np.ascontiguousarray(fields).view("<f2")
 
 
 def _fields(data: Array, bits: int, run: int) -> Array:

@@ -67,6 +67,13 @@ def read_header(data: bytes | memoryview) -> tuple[dict[str, Any], int]:
     return header, start
 
 
+def weight_entry(spec: ParameterSpec) -> tuple[str, str, tuple[int, ...]]:
+    """Returns the key, the safetensors dtype and the shape with which a parameter is stored, as :func:`encode_header` takes them."""
+    if is_quantized(spec):
+        return _WEIGHT + spec.name, "U8", (spec.shape[0], TENSOR_TYPES[spec.tensor_type].row_bytes(spec.shape[1]))
+    return _WEIGHT + spec.name, spec.tensor_type or NAMES[spec.dtype], spec.shape
+
+
 def locate_weights(begin: bytes | memoryview, size_bytes: int, specs: Sequence[ParameterSpec]) -> Located:
     """Returns where the parameters are in a state object of ``size_bytes``.
 
@@ -77,11 +84,8 @@ def locate_weights(begin: bytes | memoryview, size_bytes: int, specs: Sequence[P
         raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
     located = {}
     for spec in specs:
-        key, dtypes, shape = _WEIGHT + spec.name, (NAMES[spec.dtype], *_NARROWER.get(spec.dtype, ())), spec.shape
-        if is_quantized(spec):
-            dtypes, shape = ("U8",), (shape[0], TENSOR_TYPES[spec.tensor_type].row_bytes(shape[1]))
-        elif spec.tensor_type:
-            dtypes = (spec.tensor_type,)
+        key, usual, shape = weight_entry(spec)
+        dtypes = (usual,) if spec.tensor_type else (usual, *_NARROWER.get(spec.dtype, ()))
         match header[key]:
             case {"dtype": str(dtype), "shape": sizes, "data_offsets": [int(first), int(last)]} if (
                 dtype in dtypes
@@ -91,7 +95,7 @@ def locate_weights(begin: bytes | memoryview, size_bytes: int, specs: Sequence[P
             ):
                 located[spec.name] = dtype, shape, slice(start + first, start + last)
             case other:
-                raise ValueError(f"tensor {key!r} is {other}, expected {dtypes[0]} {list(shape)}")
+                raise ValueError(f"tensor {key!r} is {other}, expected {usual} {list(shape)}")
     return located
 
 
