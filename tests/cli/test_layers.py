@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, get_args, get_origin
 
 import pytest
 from typer.testing import CliRunner, Result
@@ -219,8 +219,12 @@ def test_a_variable_named_like_the_version_is_no_option() -> None:
     assert "found DCNR_VERSION, expected" in result.stderr
 
 
-def _allowed(parameter: Any) -> int:
-    """A number in the range of an option."""
+def _allowed(parameter: Any) -> int | str:
+    """An existing file if an option needs one, one of its choices, or a number in its range."""
+    if getattr(parameter.type_descriptor.parameter_info, "exists", False):
+        return __file__
+    if get_origin(annotation := parameter.type_descriptor.annotation) is Literal:
+        return get_args(annotation)[0]
     least, most = getattr(parameter, "min", None), getattr(parameter, "max", None)
     return max(min(20, most or 20), least or 0)
 

@@ -56,6 +56,7 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
     )
     assert (fetched.exit_code, "PROVEN WRONG" in fetched.output) == (0, True), fetched.output
     assert "the weights of VNode embedder" in fetched.output
+    until(lambda: not list(processes.store.glob("sessions/audit-*/objects/*")))  # They are deleted after a delay.
     processes.end()
     offline = CliRunner().invoke(app, ["trust", "check", str(saved), "--json"])
     found = json.loads(offline.output)
