@@ -29,7 +29,7 @@ _THREAD_BYTES_PER_S: Final = 13e9
 """Memory bandwidth of one decoding thread (measured: SmolLM2-135M in int8 decodes 181 tokens/s with two). PNodes announce none."""
 _MACHINE_BYTES_PER_S: Final = 40e9
 """Memory bandwidth assumed for a whole machine: four fifths of the peak of two channels of DDR4-3200."""
-_BYTES_PER_FLOP: Final = 0.1
+_BYTES_PER_FLOP: Final = 0.15
 """Bytes of weights that a PNode decodes with for each FLOP that it announces, which limits slow cores."""
 
 
