@@ -6,7 +6,7 @@ import pytest
 
 import dcnr
 from dcnr.devtools.bench.finetune_quality import served_loss
-from dcnr.errors import UsageError
+from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e.processes import Processes
 from tests.e2e.test_base_precision import CHATS, command, precision_of
@@ -54,7 +54,7 @@ def test_an_adapter_is_served_as_it_was_trained_and_the_base_stays_frozen(tmp_pa
 
 
 @pytest.mark.trial
-def test_pnodes_of_version_0_3_or_without_kernels_are_not_chosen(tmp_path, released, monkeypatch):
+def test_processes_of_version_0_3_and_pnodes_without_kernels_get_no_gguf_model(tmp_path, released, monkeypatch):
     processes = Processes(tmp_path)
 
     def start(name, *arguments, **variables):
@@ -64,6 +64,9 @@ def test_pnodes_of_version_0_3_or_without_kernels_are_not_chosen(tmp_path, relea
             return processes.start(name, *arguments, "--listen", "127.0.0.1:0", "--insecure")
 
     try:
+        old = start("old orchestrator", "orchestrator", "--store", str(tmp_path / "old"), PYTHONPATH=released)
+        with dcnr.connect(old.address) as net, pytest.raises(NotInThisVersion, match="too old for models from GGUF"):
+            net.add_release(dcnr.pretrained(exported(tmp_path / "first")))
         address = start("orchestrator", "orchestrator", "--store", str(processes.store)).address
         start("old", "pnode", "--bootstrap", address, PYTHONPATH=released)
         start("torch", "pnode", "--bootstrap", address, DCNR_KERNELS="torch")
