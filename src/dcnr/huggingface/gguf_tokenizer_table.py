@@ -28,7 +28,7 @@ class PreTokenizer:
     """How a byte-level BPE splits a text into words."""
 
     names: str
-    """Its values of ``tokenizer.ggml.pre``, separated by spaces. The export writes the first."""
+    """The values of ``tokenizer.ggml.pre`` that mean this pre-tokenizer, separated by spaces. The export writes the first."""
     steps: Sequence[Mapping[str, Any]]
     """The steps of ``pre_tokenizer`` in a ``tokenizer.json``."""
     ignore_merges: bool = False

@@ -48,7 +48,7 @@ class ServingProcess:
         self._pending: tuple[str, ...] = ()
         """What the process owes its watchdog: ``("load",)`` until it is ready, ``("step",)`` until it echoes a keepalive, or ()."""
         self.ended = asyncio.create_task(self._run(start))
-        """Its result is the reason why the process has ended; '' = it had no replica."""
+        """The task that runs the process, and returns why the process has ended; '' = its last replica has left."""
 
     def load(self, number: int, settings: dict[str, Any]) -> None:
         """Has the process load a replica. A shared one takes its base from the settings of the first."""

@@ -19,9 +19,7 @@ from dcnr.kernels.packing import CacheFile, matrix_class
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
-from dcnr.model.tensor_types import is_quantized
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.runtime.gguf_blocks import dequantize
 from dcnr.runtime.ports import PACKED
 from dcnr.runtime.tensors import widened
 from dcnr.session import state_format
@@ -53,6 +51,7 @@ class StoredWeights(Mapping[str, Parameter]):
 
     def __init__(self, trained: Network, files: Mapping[VNodeId, str | bytes]) -> None:
         """``trained``: the rewritten model to whose VNodes the files belong. ``files``: the path or the content of each."""
+        assert not (trained.adapters and trained.gguf), "merging an adapter would round GGUF weights again"
         self._network, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
         self._located: dict[VNodeId, state_format.Located] = {}
@@ -62,12 +61,13 @@ class StoredWeights(Mapping[str, Parameter]):
         for vnode, info in trained.vnodes.items():
             adapted = trained.adapters[vnode].adapted if vnode in trained.adapters else ()
             for spec in () if vnode in adapters else info.parameters:
-                typed = spec.tensor_type and spec.name not in adapted
-                read = self._read_stored if typed else self._read_merged if spec.name in adapted else self._read
-                whole = _LazyRows(spec.shape, partial(read, vnode, spec))
+                as_floats = self._read_merged if spec.name in adapted else self._read
+                whole = _LazyRows(
+                    spec.shape, partial(self._read_stored if spec.tensor_type else as_floats, vnode, spec)
+                )
                 for node, rows in as_nodes(trained, vnode, spec, whole, _LazyRows.part):
                     self._parameters[f"{node}.{spec.name}"] = (
-                        Typed(spec.tensor_type, rows.shape, rows) if typed else rows
+                        Typed(spec.tensor_type, rows.shape, rows) if spec.tensor_type else rows
                     )
 
     def __getitem__(self, key: str) -> Parameter:
@@ -95,8 +95,6 @@ class StoredWeights(Mapping[str, Parameter]):
 
     def _read(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
         rows = self._read_stored(vnode, spec, first, end)
-        if is_quantized(spec):
-            return dequantize(rows, spec.tensor_type)
         return rows if rows.itemsize > 2 else widened(rows)
 
     def _read_stored(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:

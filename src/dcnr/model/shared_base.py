@@ -17,7 +17,7 @@ def base_id(trained: Network, states: Mapping[VNodeId, Sha256]) -> str:
 
 def adapter_bytes(trained: Network, layers: Collection[VNodeId] | None = None) -> int:
     """Returns the memory of the unmerged adapter of ``layers`` (``None`` = all), which is kept in float32."""
+    if not trained.gguf:
+        return 0
     vnodes = [adapter.vnode for layer, adapter in trained.adapters.items() if layers is None or layer in layers]
-    return (
-        4 * sum(spec.elements for vnode in vnodes for spec in trained.vnodes[vnode].parameters) if trained.gguf else 0
-    )
+    return 4 * sum(spec.elements for vnode in vnodes for spec in trained.vnodes[vnode].parameters)
