@@ -52,7 +52,7 @@ class Imported:
         base = Release(name="base", network="n", network_name="tiny", weights={}, origin=model.origin, **text)
         rewrites, objects = (*TRAINING, *([lora.rewrite] if lora else [])), dict(model.weights())
         network, draw = rewritten(analyse(model.definition), rewrites), np.random.default_rng(0)
-        for vnode in network.adapter_vnodes:
+        for vnode in sorted(network.adapter_vnodes):
             shapes = {spec.name: spec.shape for spec in network.vnodes[vnode].parameters}
             objects[vnode] = object_of(
                 {name: draw.normal(0, 0.15, shape).astype("f4") for name, shape in shapes.items()}
@@ -176,12 +176,16 @@ def test_ollama_applies_the_adapter(command, tmp_path):
     assert command("export-gguf", tuned, "lora.gguf")["warnings"] == []
     with llama_cpp.ollama(tmp_path) as server:
         server.create("tuned", tmp_path / "lora.Modelfile")
-        theirs = server.chat("tuned", talk, logprobs=True)["logprobs"][0]["logprob"]
-    with_adapter, without = (
-        float(torch.from_numpy(one.logits(list(PROMPT.encode()))[-1]).log_softmax(0).max())
-        for one in (tuned, Imported(file))
-    )
-    assert abs(theirs - with_adapter) < 0.05 < abs(theirs - without) / 2
+        likeliest = server.chat("tuned", talk, logprobs=True, top_logprobs=10)["logprobs"][0]["top_logprobs"]
+    theirs = {one["bytes"][0]: one["logprob"] for one in likeliest if len(one.get("bytes", ())) == 1}
+    assert len(theirs) >= 5
+
+    def largest_difference(weights):
+        ours = torch.from_numpy(weights.logits(list(PROMPT.encode()))[-1]).log_softmax(0)
+        return max(abs(float(ours[token]) - logprob) for token, logprob in theirs.items())
+
+    assert largest_difference(tuned) < 0.05
+    assert largest_difference(Imported(file)) > 0.5
 
 
 @pytest.mark.parametrize("case", CASES)
