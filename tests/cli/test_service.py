@@ -29,6 +29,7 @@ from dcnr.cli.service.unit import unit_text
 from dcnr.errors import UsageError
 from dcnr.system.home_lock import named_user
 from dcnr.transport.grpc import credentials, status
+from tests.children import is_alive
 from tests.cli.test_invite import INVITE
 from tests.cli.test_usage import dcnr
 from tests.llama_cpp import program
@@ -269,7 +270,7 @@ def test_down_ends_every_process_of_a_detached_network(monkeypatch: pytest.Monke
     assert len(processes) >= 3
     assert "does not run" in dcnr("down", "--home", "other").stdout
     assert "has stopped" in dcnr("down").stdout
-    until(lambda: not any(one.is_running() and one.status() != psutil.STATUS_ZOMBIE for one in processes))
+    until(lambda: not any(map(is_alive, processes)))
     assert installed() == []
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from dcnr.runtime import process_worker
 from dcnr.runtime.supervisor import Child
 from dcnr.session.events import Evaluated, StepDone
 from dcnr.session.recipe import LORA_INT8
+from tests.children import children_running
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
@@ -57,16 +59,21 @@ def start_orchestrator(processes: Processes) -> str:
 
 
 def child_of(pnode: Child, program: str) -> psutil.Process:
-    def running() -> list[psutil.Process]:
-        children = psutil.Process(pnode.process.pid).children()
-        return [child for child in children if child.status() != psutil.STATUS_ZOMBIE and program in child.cmdline()]
-
-    until(running)
-    return running()[0]
+    until(lambda: children_running(program, pnode.pid))
+    return children_running(program, pnode.pid)[0]
 
 
 def mapped_files(process: psutil.Process) -> list[str]:
     return [mapping.path for mapping in process.memory_maps()]
+
+
+def files_mapped_by_children(pnode: Child, program: str) -> list[str]:
+    """The mapped files of all children that run ``program``. The serving process of an evaluation may end at any time."""
+    files = []
+    for child in children_running(program, pnode.pid):
+        with suppress(psutil.NoSuchProcess):
+            files += mapped_files(child)
+    return files
 
 
 @pytest.mark.trial(long=True)
@@ -107,7 +114,7 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         following.until(Evaluated)
         (packed,) = pnode.home.rglob("*.packed")
         for program in ("dcnr.roles.serving", process_worker.PROGRAM):
-            files = mapped_files(child_of(pnode, program))
+            files = files_mapped_by_children(pnode, program)
             assert str(packed) in files
             assert not [file for file in files if "libtorch" in file]
         os.kill(child_of(pnode, process_worker.PROGRAM).pid, signal.SIGSEGV)

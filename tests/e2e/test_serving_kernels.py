@@ -2,11 +2,11 @@
 
 import signal
 
-import psutil
 import pytest
 
 import dcnr
 from dcnr.runtime.supervisor import LocalNetwork
+from tests.children import children_running
 from tests.e2e.test_inference import ENDLESS, LENGTH, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
 from tests.inference.test_equal_bits import KNOWN_ANSWERS
@@ -15,7 +15,7 @@ from tests.waiting import until
 
 
 def serving_process(pnode):
-    (process,) = [one for one in psutil.Process(pnode.pid).children() if "dcnr.roles.serving" in one.cmdline()]
+    (process,) = children_running("dcnr.roles.serving", pnode.pid)
     return process
 
 

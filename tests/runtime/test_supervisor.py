@@ -20,6 +20,7 @@ from dcnr.errors import Unavailable
 from dcnr.runtime.process_start import is_start_of
 from dcnr.runtime.restarting import Restarter, Restarts
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
+from tests.children import children_running
 
 pytestmark = pytest.mark.timeout(400)  # Several starts of torch, on machines that do other things meanwhile.
 
@@ -147,7 +148,7 @@ def test_a_taken_port_is_named_and_nothing_is_left(tmp_path: Path) -> None:
         assert "earlier" not in str(caught.value)
     assert net.pnodes == []
     assert (tmp_path / PROCESSES).read_text() == "another's", "whose home is in use, say"
-    assert not [p for p in psutil.Process().children(recursive=True) if "dcnr.cli.main" in p.cmdline()]
+    assert not children_running("dcnr.cli.main", recursive=True)
 
 
 def test_a_process_that_died_is_started_again_and_recorded(tmp_path: Path) -> None:

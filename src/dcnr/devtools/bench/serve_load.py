@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, aclosing, closing, contextmanager
+from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
 from typing import Any, Final
 
 import numpy as np
@@ -289,4 +289,9 @@ def _memory(local: LocalNetwork) -> dict[str, int]:
 
 def serving_processes() -> list[psutil.Process]:
     """Return the serving processes of this process's local networks."""
-    return [one for one in psutil.Process().children(recursive=True) if SERVING in " ".join(one.cmdline())]
+    serving = []
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            if SERVING in " ".join(process.cmdline()):
+                serving.append(process)
+    return serving
