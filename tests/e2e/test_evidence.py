@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.membership.names import invented
+from dcnr.membership.names import Names
 from dcnr.session.events import CheckpointCommitted
 from dcnr.verification.session import collect, recompute
 from tests.e2e.processes import Processes, wait_for_nodes
@@ -48,8 +48,9 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
         audits = [json.loads(event.data) for event in client.events() if event.kind == "audited"]
         failed = next(audit for audit in audits if audit["result"] == "failed")
         assert failed["peer"] == liar.peer
+        name = Names(client.nodes()).of(liar.peer)  # Two PNodes may have the same generated name.
     shown = CliRunner().invoke(app, ["session", "show", run.id, "--network", address]).output
-    assert f"{invented(liar.peer)}: its results of step" in shown
+    assert f"{name}: its results of step" in shown
     saved = tmp_path / "evidence"
     fetched = CliRunner().invoke(
         app, ["trust", "check", failed["evidence"][:12], "--network", address, "--save", str(saved)]
