@@ -84,6 +84,7 @@ def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, 
         hub.models["somebody/tiny"] = {"tiny-Q8_0.gguf": file.read_bytes()}
         assert json.loads(command(net, "plan", name, "--lora", "--data", data, "--json"))
         assert "needs --yes" in command(net, "chat", name, fails=True)
+        assert "with --lora" in command(net, "train", name, "--data", data, "--steps", 1, "--yes", fails=True)
         assert all(part for _, part in hub.downloads)
         command(net, "train", f"hf.co/{name}", "--lora", "--data", data, "--steps", 1, "--yes")
     assert net.sessions()[-1].step == 1
@@ -102,8 +103,10 @@ def test_the_api_answers_to_the_name_in_ollama_that_was_served(network, tmp_path
     add_to_ollama(tmp_path, "registry.ollama.ai/library/pirate/latest", known, "system")
     refusal = command(net, "train", "pirate", "--data", __file__, "--steps", 1, fails=True)
     assert "error: the weights of this model are from a GGUF file" in refusal
-    assert "not the system prompt of its Modelfile" in refusal
-    assert "pirate:latest has the weights of the release known" in refusal
+    imported = CliRunner().invoke(app, ["model", "import-gguf", "pirate", "--network", net.address])
+    warnings = " ".join(imported.stderr.split())
+    assert "not the system prompt of its Modelfile" in warnings
+    assert "pirate:latest has the weights of the release known" in warnings
     arguments = [sys.executable, "-m", "dcnr.cli.main", "serve", "pirate", "--port", "0", "--network", net.address]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as server:
         try:

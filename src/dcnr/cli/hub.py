@@ -134,14 +134,19 @@ def from_source(
     return from_hub(net, source, name=name, context=context, context_most=context_most, yes=yes)
 
 
-def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:
+def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT, *, full_training: bool = False) -> str:
     """Resolves ``target`` to the name of a model, session or release on the network. A GGUF file, a model of Ollama or an unknown name of
-    the hub is imported first, with a context length of at most ``context_most``. A download needs a confirmation unless ``yes``."""
+    the hub is imported first, with a context length of at most ``context_most``. A download needs a confirmation unless ``yes``.
+    ``full_training``: all weights are to be trained, so a GGUF model is refused before its import."""
+    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.model.tensor_types import NEEDS_LORA
     from dcnr.roles.model_sources import outside_network
 
     found = outside_network(target, net)
     if isinstance(found, str):
         return found
+    if full_training and isinstance(found, GgufSource):
+        raise UsageError(NEEDS_LORA)
     return from_source(net, found, context_most=context_most, yes=yes).release.name
 
 

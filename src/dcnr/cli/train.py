@@ -218,7 +218,8 @@ def train(
                 known = net.named_release(options["init_from"] or written)
                 if known is None or implied_lora(None, known.release.rewrites) is None:
                     raise UsageError(f"{NO_LENGTH}, or --lora, which chooses them")
-            written = with_hub(net, written, yes)
+            # An adapter in --init-from implies --lora.
+            written = with_hub(net, written, yes, full_training=options["lora"] is None and not options["init_from"])
         with progress_bar() as progress:
             run = net.train(
                 written,

@@ -14,6 +14,10 @@ from dcnr.model.node_type import Mismatch, ParameterSpec, Settings
 
 TENSOR_TYPES_KEY: Final = "tensor_types"
 """The config key with the types of a node's matrices, as in ``q.weight=Q4_K v.weight=Q6_K``."""
+NEEDS_LORA: Final = (
+    "the weights of this model are from a GGUF file, and stay as they are: train an adapter with --lora. To train all weights, "
+    "import the original model instead"
+)
 _IQ4: Final = (0, 23, 44, 62, 78, 92, 105, 117, 128, 140, 152, 165, 180, 196, 216, 240)
 """The codebook of IQ4_NL and IQ4_XS, plus their zero point."""
 
@@ -115,10 +119,7 @@ def typed(
 def check_frozen(definition: Definition, lora: LoRA | None) -> None:
     """Raises :class:`UsageError` if a session without LoRA would change weights that have a GGUF tensor type."""
     if lora is None and any(node.config.get(TENSOR_TYPES_KEY) for node in definition.nodes):
-        raise UsageError(
-            "the weights of this model are from a GGUF file, and stay as they are: train an adapter with --lora. To train all weights, "
-            "import the original model instead"
-        )
+        raise UsageError(NEEDS_LORA)
 
 
 def with_tensor_types(definition: Definition, types: Mapping[VNodeId, Mapping[str, str]]) -> Definition:
