@@ -15,9 +15,15 @@ def base_id(trained: Network, states: Mapping[VNodeId, Sha256]) -> str:
     return sha256_of("\n".join((trained.id, *base)).encode()) if trained.gguf else ""
 
 
+def adapter_sizes(trained: Network) -> dict[VNodeId, int]:
+    """Returns the bytes of each layer's unmerged adapter, which is kept in float32."""
+    adapters = trained.adapters if trained.gguf else {}
+    return {
+        layer: 4 * sum(spec.elements for spec in trained.vnodes[adapter.vnode].parameters)
+        for layer, adapter in adapters.items()
+    }
+
+
 def adapter_bytes(trained: Network, layers: Collection[VNodeId] | None = None) -> int:
-    """Returns the memory of the unmerged adapter of ``layers`` (``None`` = all), which is kept in float32."""
-    if not trained.gguf:
-        return 0
-    vnodes = [adapter.vnode for layer, adapter in trained.adapters.items() if layers is None or layer in layers]
-    return 4 * sum(spec.elements for vnode in vnodes for spec in trained.vnodes[vnode].parameters)
+    """Returns the memory of the unmerged adapter of ``layers`` (``None`` = all)."""
+    return sum(size for layer, size in adapter_sizes(trained).items() if layers is None or layer in layers)

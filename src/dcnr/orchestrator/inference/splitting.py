@@ -15,7 +15,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
-from dcnr.model.shared_base import adapter_bytes
+from dcnr.model.shared_base import adapter_sizes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
@@ -76,7 +76,8 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
     needed = network.upstream([network.results[0].node_id])
     vnodes = tuple(vnode for vnode in network.order if vnode in needed)
     sizes = [serving_bytes(network, precision, (vnode,)) for vnode in vnodes]
-    adapters = [adapter_bytes(trained or network, (vnode,)) for vnode in vnodes]
+    adapted = adapter_sizes(trained or network)
+    adapters = [adapted.get(vnode, 0) for vnode in vnodes]
     cuts, row_bytes = _narrowest_cuts(network, vnodes)
     return ModelLayout(
         vnodes=vnodes,
