@@ -182,7 +182,7 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
             for register in chain(*sums) if bits else ():
                 register.shift_down(4)
         for result, row_sums in zip(results, sums, strict=True):
-            result += (register.take() for register in row_sums)
+            result += (register.totals() for register in row_sums)
     return [concatenate(result) for result in results]
 
 

@@ -110,7 +110,7 @@ def dots(
                         part_sums.add(part, word)
             prefetcher.pointer.set(moved(prefetcher.pointer.get(), (prefetcher.pace_bytes + (passes - 1)) // passes))
         for result, row_sums in zip(results, sums, strict=True):
-            totals = [part_sums.take() for part_sums in row_sums]
+            totals = [part_sums.totals() for part_sums in row_sums]
             result += [total.cast("sitofp", F32) for total in totals] if integers else totals
     return [concatenate(result) for result in results]
 
@@ -125,8 +125,7 @@ class RegisterSums:
 
     def __init__(self, kind: str) -> None:
         self._columns = target().vector_bytes // 4
-        self._zeros = zeros(kind, self._columns if target().x86 or kind == F32 else 2 * self._columns)
-        self._sums = Variable(self._zeros)
+        self._sums = Variable(zeros(kind, self._columns if target().x86 or kind == F32 else 2 * self._columns))
 
     def add(self, weights: Value, x: Value) -> None:
         """Adds the products of a step of the columns with a :func:`row_word`."""
@@ -145,10 +144,9 @@ class RegisterSums:
         """Divides the integer sums so far, which must be multiples of it, by ``2**bits``."""
         self._sums.set(self._sums.get() >> bits)
 
-    def take(self) -> Value:
-        """Returns each column's sum, and starts again from zero."""
+    def totals(self) -> Value:
+        """Returns each column's sum."""
         sums = self._sums.get()
-        self._sums.set(self._zeros)
         if sums.lanes > self._columns:
             return sums.pick(range(0, sums.lanes, 2)) + sums.pick(range(1, sums.lanes, 2))
         return sums
