@@ -68,6 +68,9 @@ def test_fine_tuning_is_data_parallel_in_a_group_split_or_impossible(model):
     assert two["hours"] == pytest.approx(one["hours"] / 2, rel=0.1)
     assert fine_tuning_forecast(model, pnodes(0.8 * need, 0.8 * need))["placement"] == "split"
     assert fine_tuning_forecast(model, pnodes(0.8 * need, member_bytes=(need * 4 // 5,)))["placement"] == "group"
+    small = fine_tuning_forecast(model, pnodes(need - 1))
+    assert (small["placement"], small["pnodes"]) == ("whole", ["p0"])
+    assert small["memory_bytes"] < need
     assert fine_tuning_forecast(model, pnodes(0.6 * need))["placement"] is None
 
 

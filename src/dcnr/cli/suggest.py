@@ -55,6 +55,7 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
     print_table(
         ("model", "memory", "hours", "fits"), ((one["model"], *_cells(one["fine_tuning"], "hours")) for one in found)
     )
+    say("\nTry one with `dcnr chat MODEL`, or fine-tune it with `dcnr train MODEL --lora --data FILE`.")
 
 
 def _cells(forecast: Mapping[str, Any], figure: str) -> tuple[str, str, str]:

@@ -85,9 +85,15 @@ def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate]) -> d
     except NoCapacity:
         return forecast | {"placement": None, "pnodes": [], "hours": None}
     working = [one for one in session["pnodes"] if one["microbatches"]]
-    alone = any(one["free_bytes"] >= need and one["trusted"] for one in session["pnodes"])
+    if session["data_parallel"]:
+        alone = any(one["free_bytes"] >= need and one["trusted"] for one in session["pnodes"])
+        placement = "whole" if alone else "group"
+    elif len(working) > 1:
+        placement = "split"
+    else:  # A pipeline of one stage needs less memory than an updater.
+        placement, forecast["memory_bytes"] = "whole", working[0]["memory_bytes"]
     return forecast | {
-        "placement": "split" if not session["data_parallel"] else "whole" if alone else "group",
+        "placement": placement,
         "pnodes": [one["pnode"] for one in working],
         "hours": session["total_s"] / 3600,
     }
