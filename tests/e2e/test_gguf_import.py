@@ -1,5 +1,6 @@
 """The commands take the names of GGUF models, on a network of real processes."""
 
+import asyncio
 import json
 import os
 import re
@@ -15,6 +16,8 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.hub import with_hub
 from dcnr.cli.main import app
+from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.roles.text_models import TextModels
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
 from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten
@@ -60,6 +63,8 @@ def test_a_name_of_ollama_follows_its_file(network, tmp_path, monkeypatch):
         add_to_ollama(tmp_path, "registry.ollama.ai/library/small/1b", changed(file, tmp_path / "a.gguf", value))
         assert set(net.weights(with_hub(net, "small:1b", False)).read("final_norm")["final_norm.weight"]) == {value}
         assert sum("ollama" in info.release.origin for info in net.releases()) == count
+    for mistyped in ("small", "small:1"):
+        assert f"Ollama has no model {mistyped}, but small:1b" in command(net, "chat", mistyped, fails=True)
 
 
 def test_nothing_of_a_bad_file_is_stored(network, tmp_path):
@@ -92,6 +97,16 @@ def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, 
     command(net, "chat", file, "--max-tokens", 2, typed="Hello\n")
     assert [info.release.name for info in net.releases() if info.used_by] == ["somebody/tiny:Q8_0"]
     assert net.releases()[-1].used_by
+
+    async def listed():
+        async with dcnr.AsyncClient(net.address) as client, TextModels(client, ChatTemplates()) as models:
+            return [model.name for model in await models.models()]
+
+    model_name = net.sessions()[-1].network_name
+    assert model_name in asyncio.run(listed())
+    command(net, "model", "import-gguf", file, "--name", "shorter", "--context", 20)
+    assert net.releases()[-1].release.network_name == model_name
+    assert model_name not in asyncio.run(listed()), "it now means a model without a checkpoint"
 
 
 @pytest.mark.trial

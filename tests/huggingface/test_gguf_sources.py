@@ -98,8 +98,15 @@ def test_any_part_of_a_split_file_or_its_folder_is_the_whole_model(file, tmp_pat
     with pytest.raises(InvalidData, match=r"found split\.no 2"):
         dcnr.pretrained(parts[0])
     parts[1].unlink()
-    with pytest.raises(InvalidData, match=r"file not found: .*tiny-00002-of-00003\.gguf"):
+    with pytest.raises(InvalidData, match=r"file not found: .*tiny-00002-of-00003\.gguf\. All 3 parts .* one folder"):
         dcnr.pretrained(parts[0])
+
+
+def test_a_truncated_file_is_told_its_whole_size(file, tmp_path):
+    data = file.read_bytes()
+    (tmp_path / "cut.gguf").write_bytes(data[: len(data) // 2])
+    with pytest.raises(InvalidData, match=f"expected at least {len(data):,}"):
+        dcnr.pretrained(tmp_path / "cut.gguf")
 
 
 @pytest.mark.parametrize("name", ["tiny.gguf", "models/tiny.gguf", "./a/b/tiny.GGUF"])

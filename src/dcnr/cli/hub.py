@@ -213,7 +213,7 @@ def _from_gguf(
     for known in net.releases() if context is None else ():
         if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name):
             if known.release.name != origin["gguf"]:
-                warn(f"{origin['gguf']} has the weights of the release {known.release.name}, which is used")
+                warn(f"{source.name} has the weights of the release {known.release.name}, which is used")
             return known
     if not name and exact_release(net, name := str(origin["gguf"])) is not None and context is None:
         warn(f"the release {name} has other weights than this file, which gets a name of its own")

@@ -403,7 +403,9 @@ class Requests:
         sessions = _matching(target, await self.sessions())
         committed = [s for s in sessions if s.committed_step > 0]
         if not sessions:
-            raise UnknownName(f"there is no session or trained model {target!r}: `dcnr session list` shows all")
+            raise UnknownName(
+                f"there is no session or trained model {target!r}: `dcnr session list` and `dcnr model list` show all"
+            )
         if not committed:
             raise NotFound(f"{target!r} has no checkpoint yet, which generating text needs")
         return committed[-1]

@@ -120,8 +120,9 @@ class _Parser:
                 raise self._damaged(f"{name} at the offset {tensor.first}", f"a multiple of {alignment}")
             if name in tensors:
                 raise self._damaged(f"the tensor {name} twice", "each one once")
-            self._check_end(start + tensor.first + tensor.size_bytes, name)
             tensors[name] = replace(tensor, first=start + tensor.first)
+        if last := max(own.values(), key=lambda tensor: tensor.first + tensor.size_bytes, default=None):
+            self._check_end(start + last.first + last.size_bytes, last.name)
         return metadata
 
     def _entries(self, count: int, what: str, read: Callable[[str], Any]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_variants import LATEST, PREFERRED, choose, is_gguf_name, parts_of, stem_of, variant_of
+from dcnr.huggingface.gguf_variants import PREFERRED, choose, is_gguf_name, parts_of, stem_of, variant_of
 from dcnr.huggingface.small_files import read_json
 
 MAGIC = b"GGUF"
@@ -105,6 +105,8 @@ def on_disk(path: Path) -> GgufSource:
     if path.is_dir():
         path /= choose(str(path), os.listdir(path))[0]
     files = parts_of(path.name)
+    if files[1:] and (missing := [part for part in map(path.with_name, files) if not part.is_file()]):
+        raise InvalidData(f"file not found: {missing[0]}. All {len(files)} parts of a split file must be in one folder")
     parts = tuple(local_part(path.with_name(file)) for file in files)
     return GgufSource(name=stem_of(path.name), parts=parts, place={"file": files[0]})
 
@@ -129,14 +131,13 @@ def on_hub(model: hub.OnHub) -> GgufSource:
     )
 
 
-def ollama_manifest(name: str, folders: Iterable[Path]) -> Path | None:
-    """Finds ``[[HOST/]NAMESPACE/]MODEL[:TAG]``, in any letter case, in folders of Ollama's models; ``None`` = none of them has it."""
-    model, _, tag = name.lower().partition(":")
-    words = model.split("/")
-    wanted = "/".join([*_OLLAMA_DEFAULTS[: 3 - len(words)], *words, tag or LATEST])
+def ollama_manifests(model: str, folders: Iterable[Path]) -> dict[str, Path]:
+    """Finds ``[[HOST/]NAMESPACE/]MODEL``, in any letter case, in folders of Ollama's models. Returns its manifests by lower-case tag."""
+    words = model.lower().split("/")
+    wanted = "/".join([*_OLLAMA_DEFAULTS[: 3 - len(words)], *words])
     # Unlike `Path.glob`, this skips the folder of the Linux service if the user may not enter it.
-    found = (Path(path) for folder in folders for path in glob.glob(f"{glob.escape(str(folder))}/manifests/*/*/*/*"))
-    return next((path for path in found if "/".join(path.parts[-4:]).lower() == wanted), None)
+    found = [Path(path) for folder in folders for path in glob.glob(f"{glob.escape(str(folder))}/manifests/*/*/*/*")]
+    return {path.name.lower(): path for path in reversed(found) if "/".join(path.parts[-4:-1]).lower() == wanted}
 
 
 def in_ollama(manifest: Path) -> GgufSource:

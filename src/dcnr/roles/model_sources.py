@@ -11,7 +11,7 @@ from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf_sources import GgufSource, in_ollama, is_gguf_file, ollama_manifest, on_disk, on_hub
+from dcnr.huggingface.gguf_sources import GgufSource, in_ollama, is_gguf_file, ollama_manifests, on_disk, on_hub
 from dcnr.huggingface.gguf_variants import LATEST, is_gguf_name, model_files
 from dcnr.huggingface.small_files import file_in
 
@@ -51,7 +51,7 @@ def outside_network(target: str, net: Client | None) -> str | hub.OnHub | GgufSo
     A GGUF file comes first, then the network, a folder with GGUF files, Ollama and the hub.
     """
     name, revision = hub.hub_name(target)
-    if not (is_published(target) or _means_gguf(target)):
+    if not (is_published(target) or _means_gguf(target) or _manifests(target)):
         return target
     if net is not None and not revision and not os.path.isfile(target) and _knows(net, name or target):
         known = exact_release(net, name or target)
@@ -115,15 +115,22 @@ def _ollama_folders() -> list[str]:
     return [own] if (own := os.environ.get("OLLAMA_MODELS", "").strip("\"' ")) else list(_OLLAMA_FOLDERS)
 
 
-def _manifest(name: str) -> Path | None:
+def _manifests(name: str) -> dict[str, Path]:
+    """Returns Ollama's manifests of the model ``name``, whatever its tag, by their tags."""
     if ("/" in name and ":" not in name) or os.path.exists(name):  # OWNER/NAME without a tag means the hub.
-        return None
-    return ollama_manifest(name, (Path(os.path.expanduser(folder)) for folder in _ollama_folders()))
+        return {}
+    return ollama_manifests(name.partition(":")[0], (Path(os.path.expanduser(one)) for one in _ollama_folders()))
+
+
+def _manifest(name: str) -> Path | None:
+    return _manifests(name).get(name.partition(":")[2].lower() or LATEST)
 
 
 def _not_found(text: str) -> UsageError | UnknownName:
     if is_gguf_name(text) or text.startswith((".", "/", "~")):
         return UsageError(f"file not found: {text}")
+    if others := sorted(f"{text.partition(':')[0]}:{path.name}" for path in _manifests(text).values()):
+        return UnknownName(f"Ollama has no model {text}, but {', '.join(others)}: give the name with its tag")
     return UnknownName(
         f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: give the name with its tag as `ollama list` "
         f"shows it, run `ollama pull {text}`, or set "

@@ -197,9 +197,12 @@ class TextModels:
                 if info.current:
                     found = {CURRENT: (info.added_unix_s, info.release.network)} | found
                 found[info.release.name] = info.added_unix_s, info.release.network
+        # A name that several models have, such as two quantizations of one, means the newest.
+        newest = {known.name: known.network for known in await self._client.networks()}
         for session in reversed(await self._client.sessions()):
             if session.committed_step > 0 and Record.from_bytes(session.record).tokenizer:
-                for name in (session.network_name, session.name or session.session):
+                of_model = [session.network_name] if newest.get(session.network_name) == session.network else []
+                for name in (*of_model, session.name or session.session):
                     found.setdefault(name, (session.created_unix_s, session.network))
         nodes = await self._client.nodes()
         return [
