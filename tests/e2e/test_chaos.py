@@ -9,8 +9,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,9 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.client.blocking import Client
 from dcnr.devtools.faults.chaos_plan import faults
+from dcnr.errors import UnknownName
 from dcnr.oracle import Trainer
 from dcnr.session.events import CheckpointCommitted, StepDone
 from dcnr.session.record import Record
@@ -91,16 +94,24 @@ def test_chaos_costs_no_step_and_no_bit(environment: dict[str, str], store: list
         befall(address, environment, PLAN)
 
 
+def drained(client: Client, peer: str) -> bool:
+    """Tries to drain a PNode. One that is ready has a link to one of the two orchestrators, but perhaps not yet to the client's."""
+    with suppress(UnknownName):
+        return client.drain(peer) == peer
+    return False
+
+
 def befall(address: str, environment: dict[str, str], plan: Plan) -> None:
     """What `dcnr chaos` does to a session there, and what becomes of it."""
     columns = text_like_columns()
     options = ["--for", f"{plan.for_s}s", "--kill-every", "4s", "--seed", str(plan.seed)]
     with dcnr.connect(address) as client:
+        wait_for_nodes(client, 3)
         # The first fault strikes a host, whichever PNode has measured the highest speed.
         others = [node.descriptor.peer for node in client.nodes() if not node.capabilities.name.endswith("-1")]
         assert len(others) == 2
         for peer in others:
-            client.drain(peer)
+            until(partial(drained, client, peer))
         until(lambda: sum(node.leaving for node in client.nodes()) == 2)
         run = train(client, columns, steps=100_000, model=MODEL)
         next(event for event in run if isinstance(event, CheckpointCommitted))
