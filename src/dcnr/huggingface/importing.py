@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -64,8 +63,12 @@ class Folder(ModelDescription):
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
-        for vnode, parts in groupby(self._tensors, lambda tensor: tensor.vnode):
-            yield vnode, weight_object(_parameters(parts, self._stored))
+        for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
+            yield vnode, weight_object(self.parameters_of(vnode))
+
+    def parameters_of(self, vnode: VNodeId) -> dict[str, Array]:
+        """Returns a VNode's parameters in the dtypes of the files. Raises :class:`InvalidData`."""
+        return _parameters((tensor for tensor in self._tensors if tensor.vnode == vnode), self._stored)
 
 
 def read_definition(

@@ -30,6 +30,8 @@ _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safeten
 """Extensions of other files that may hold weights, for error messages."""
 _CHUNK_VALUES = 1 << 20
 """Number of values that are checked at once, so that a large tensor is not copied."""
+_MAPPED_VALUES = 1 << 24
+"""Size from which a tensor is mapped. Each mapping holds a file descriptor, and one VNode may have hundreds of small tensors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,8 +45,10 @@ class FileTensor:
     """Offset of the tensor's first byte in the file."""
 
     def read(self) -> Array:
-        """Load the tensor. Raises :class:`InvalidData`."""
+        """Load the tensor. A large one is mapped read-only, so that the system can evict its pages. Raises :class:`InvalidData`."""
         try:
+            if math.prod(self.shape) >= _MAPPED_VALUES:
+                return np.asarray(np.memmap(self.path, DTYPES[self.dtype], "r", self.first, self.shape))
             values = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
             return values.reshape(self.shape)
         except (OSError, ValueError) as error:
