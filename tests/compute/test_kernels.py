@@ -17,6 +17,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import DTYPE_OF, Call, Example, Settings, TensorSpec, compute_dtype
 from dcnr.model.types import CATALOGUE, cost_target, normalise_config
+from tests.compute.recurrences import causal_conv, gated_delta
 from tests.compute.rope import rope_frequencies, score_factor
 
 ROWS = 2
@@ -274,6 +275,10 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
             return module(nn.RMSNorm(4, eps=1e-5))
         case "attention" | "attention_head":
             return [_attention(case, x, weights)]
+        case "causal_conv":
+            return [causal_conv(s, x, weights["weight"])]
+        case "gated_delta":
+            return [gated_delta(s, *inputs, **weights)]
         case "mask":
             length, value = x.shape[-1], s["mask_val"]
             assert isinstance(value, float)

@@ -36,6 +36,11 @@ def _layer(g: Graph, kind: str, x: Symbol, other: Symbol, flag: bool) -> Symbol:
             return g.attention(x, num_heads=4, num_kv_heads=2, window=window, qk_norm=norm, qkv_bias=flag)
         case "attention_head":
             return g.stack(*(g.attention_head(x, head_dim=DIM // 2, bias=flag) for _ in range(2)))
+        case "gated_delta":
+            qkv = g.causal_conv(g.stack(x, other), kernel_size=3, activation="silu" if flag else "none")
+            gates = (g.linear(x, out_dim=2) for _ in "ab")
+            heads = g.gated_delta(qkv, *gates, num_key_heads=1, num_value_heads=2, key_dim=4, value_dim=4)
+            return g.reshape(heads, target_shape=[LENGTH, DIM])
         case "scale":
             return g.scale(x, factor=-0.5)
         case "broadcast":
@@ -82,7 +87,7 @@ OWN_PRECISIONS: tuple[Mapping[str, ConfigValue], ...] = (
 LAYERS = (
     *UNARY,
     *("linear", "swiglu", "attention", "attention_head", "scale", "broadcast", "add", "multiply", "mask", "slice"),
-    *("reshape", "flatten", "groupnorm", "conv1d", "conv2d", "maxpool2d", "avgpool2d"),
+    *("reshape", "flatten", "groupnorm", "conv1d", "conv2d", "maxpool2d", "avgpool2d", "gated_delta"),
 )
 
 

@@ -52,6 +52,10 @@ class TorchLibrary:
     def fan_out(self, tensor: Tensor, count: int) -> tuple[Tensor, ...]:
         return fan_out(tensor, (False,) * count)
 
+    def recomputed(self, function: Callable[..., tuple[Tensor, ...]], *tensors: Tensor) -> tuple[Tensor, ...]:
+        results: tuple[Tensor, ...] = _Recomputed.apply(function, *tensors)  # type: ignore[no-untyped-call]
+        return results
+
     def rotate(
         self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
     ) -> Tensor:
@@ -101,6 +105,22 @@ def valid_targets(type_name: str, settings: Settings, target: Tensor) -> int:
     """Returns the number of targets that count for a loss: those that are not ignored, or all if the loss ignores none."""
     ignored = CATALOGUE[type_name].ignored(settings)
     return target.numel() if ignored is None else int((target != ignored).sum())
+
+
+class _Recomputed(torch.autograd.Function):
+    """Activation checkpointing of a pure function. ``torch.utils.checkpoint`` would load torch's compiler."""
+
+    @staticmethod
+    def forward(ctx: Any, function: Callable[..., tuple[Tensor, ...]], *tensors: Tensor) -> tuple[Tensor, ...]:
+        ctx.function = function
+        ctx.save_for_backward(*tensors)
+        return function(*tensors)
+
+    @staticmethod
+    def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor | None, ...]:
+        leaves = [tensor.detach().requires_grad_() for tensor in ctx.saved_tensors]
+        with torch.enable_grad():
+            return None, *torch.autograd.grad(ctx.function(*leaves), leaves, grads)
 
 
 _RANKED_AT_ONCE: Final = 1 << 18

@@ -173,6 +173,10 @@ class Library(Protocol):
         """Copies of ``tensor`` for ``count`` uses, whose gradients are summed in their order."""
         ...
 
+    def recomputed(self, function: Callable[..., Tensors], *tensors: Tensor) -> Tensors:
+        """Returns ``function(*tensors)`` with activation checkpointing: backward keeps only the arguments, and calls the function again."""
+        ...
+
     def rotate(
         self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
     ) -> Tensor:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.model.catalogue import attention, dense, elementwise, images, joins, losses, norms, views
+from dcnr.model.catalogue import attention, dense, elementwise, images, joins, losses, norms, recurrent, views
 from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import INTEGERS, ConfigValue
 from dcnr.model.node_type import (
@@ -95,6 +95,7 @@ BUILT_IN: Final[tuple[NodeType, ...]] = (
     *dense.TYPES,
     *norms.TYPES,
     *attention.TYPES,
+    *recurrent.TYPES,
     *images.TYPES,
     *elementwise.TYPES,
     *joins.TYPES,
