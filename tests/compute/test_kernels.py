@@ -214,6 +214,16 @@ def _attention(case: Case, x: Tensor, w: dict[str, Tensor]) -> Tensor:
     return mixed
 
 
+def _experts(s: Settings, x: Tensor, logits: Tensor, w: dict[str, Tensor]) -> Tensor:
+    """A mixture of experts in which every expert computes every token, most with a weight of 0."""
+    gate, up, down = (w[f"{name}.weight"].unflatten(0, (s["num_experts"], -1)) for name in ("gate", "up", "down"))
+    activation = nn.SiLU() if s["activation"] == "silu" else nn.GELU(approximate="tanh")
+    hidden = activation(torch.einsum("btd,ehd->bteh", x, gate)) * torch.einsum("btd,ehd->bteh", x, up)
+    shares = logits.softmax(-1) * (logits >= logits.topk(s["top_k"]).values[..., -1:])
+    shares = shares / shares.sum(-1, keepdim=True) if s["normalize"] else shares
+    return torch.einsum("bteh,edh,bte->btd", hidden, down, shares * w.get("scale", 1))
+
+
 def _cost(case: Case, x: Tensor, target: Tensor) -> Tensor:
     s = case.settings
     if s.get("cost_function") == "mse":
@@ -308,7 +318,9 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
         case "add":
             return [x + rest[0] + rest[1]]
         case "multiply":
-            return [x * rest[0] * rest[1]]
+            return [x * rest[0].expand_as(x) if s["broadcast"] else x * rest[0] * rest[1]]
+        case "experts":
+            return [_experts(s, x, rest[0], weights)]
         case "matmul":
             return [torch.einsum("...ij,...jk->...ik", x, rest[0])]
         case "reshape":

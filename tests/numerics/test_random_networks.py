@@ -41,6 +41,9 @@ def _layer(g: Graph, kind: str, x: Symbol, other: Symbol, flag: bool) -> Symbol:
             gates = (g.linear(x, out_dim=2) for _ in "ab")
             heads = g.gated_delta(qkv, *gates, num_key_heads=1, num_value_heads=2, key_dim=4, value_dim=4)
             return g.reshape(heads, target_shape=[LENGTH, DIM])
+        case "experts":
+            mixed = g.experts(x, g.linear(other, out_dim=4), top_k=2, hidden_dim=3, normalize=flag, expert_scales=flag)
+            return g.multiply(mixed, g.linear(x, out_dim=1), broadcast=True)
         case "scale":
             return g.scale(x, factor=-0.5)
         case "broadcast":
@@ -86,6 +89,7 @@ OWN_PRECISIONS: tuple[Mapping[str, ConfigValue], ...] = (
 
 LAYERS = (
     *UNARY,
+    "experts",
     *("linear", "swiglu", "attention", "attention_head", "scale", "broadcast", "add", "multiply", "mask", "slice"),
     *("reshape", "flatten", "groupnorm", "conv1d", "conv2d", "maxpool2d", "avgpool2d", "gated_delta"),
 )

@@ -257,6 +257,7 @@ class NodeType:
     - ``target``: makes the type a loss, and gives its target's spec. ``ignored``: the target value that does not count, or ``None``.
     - ``flops``: forward work per example. ``kept``: bytes per example that backward needs besides the outputs. ``factors``: bytes per
       example kept for deferred weight gradients. ``working``: temporary bytes of the kernel for a number of examples, without gradients.
+    - ``active_share``: the share of the parameters that one token reads, from which the speed of decoding is estimated.
     - ``views``: the outputs always share the input's memory.
     - ``by_position``: each output position (first axis) depends only on the same input position. That allows KV-cached decoding, in which
       the kernel also gets single positions, as [rows, 1, ..].
@@ -290,6 +291,7 @@ class NodeType:
     kept: Count = zero
     factors: Count = lambda _settings, inputs, outputs: sum(spec.bytes for spec in (*inputs, *outputs))
     working: Callable[[Settings, Inputs, int], int] = lambda _settings, _inputs, _rows: 0
+    active_share: Callable[[Settings], float] = lambda _settings: 1.0
     views: bool = False
     default_input: Callable[[Settings], TensorSpec | None] = lambda _settings: None
     infer: Callable[[Settings, Inputs, tuple[int, ...] | None], Settings] = lambda _config, _inputs, _tied: {}

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.model.catalogue import attention, dense, elementwise, images, joins, losses, norms, recurrent, views
+from dcnr.model.catalogue import attention, dense, elementwise, experts, images, joins, losses, norms, recurrent, views
 from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import INTEGERS, ConfigValue
 from dcnr.model.node_type import (
@@ -96,6 +96,7 @@ BUILT_IN: Final[tuple[NodeType, ...]] = (
     *norms.TYPES,
     *attention.TYPES,
     *recurrent.TYPES,
+    *experts.TYPES,
     *images.TYPES,
     *elementwise.TYPES,
     *joins.TYPES,

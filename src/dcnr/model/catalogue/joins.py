@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 
+from dcnr.model.declarations import BASE_KERNELS, EXPERT_KERNELS
 from dcnr.model.node_type import (
     Call,
     Example,
@@ -21,6 +22,7 @@ from dcnr.model.node_type import (
     axis_of,
     base_kernels,
     expect_float,
+    flag,
     integer,
     per_element,
     products,
@@ -70,6 +72,21 @@ def _float_kernels(settings: Settings, inputs: Inputs) -> tuple[str, ...]:
     return () if inputs[0].dtype == "int64" else base_kernels(settings, inputs)
 
 
+def _product_shape(settings: Settings, inputs: Inputs) -> Inputs:
+    if not flag(settings, "broadcast"):
+        return all_alike(settings, inputs)
+    expect_float(settings, inputs[0])
+    expected = TensorSpec(shape=(*inputs[0].shape[:-1], 1), dtype=inputs[0].dtype)
+    if inputs[1:] != (expected,) or not inputs[0].shape:
+        found = " and ".join(map(str, inputs))
+        raise Mismatch(f"found the inputs {found}, expected [.., dim] and [.., 1] with broadcast")
+    return inputs[:1]
+
+
+def _product_kernels(settings: Settings, inputs: Inputs) -> tuple[str, ...]:
+    return (EXPERT_KERNELS, BASE_KERNELS) if flag(settings, "broadcast") else _float_kernels(settings, inputs)
+
+
 TYPES = (
     NodeType(
         name="broadcast",
@@ -113,15 +130,23 @@ TYPES = (
         name="multiply",
         purpose="The product of its inputs, element by element.",
         shapes="two or more equal [..] -> [..]",
+        keys=(
+            Key(
+                name="broadcast",
+                kind="bool",
+                default=False,
+                about="Whether the inputs are [.., dim] and [.., 1], such as a shared expert's output and its gate.",
+            ),
+        ),
         inputs=None,
-        shape=all_alike,
+        shape=_product_shape,
         kernel=lambda lib, inputs, _weights, _call: (functools.reduce(lib.torch.mul, inputs),),
         by_position=always,
-        examples=_THREE,
+        examples=(*_THREE, Example(config={"broadcast": True}, inputs=((3, 4), (3, 1)))),
         flops=per_element(1),
         # All partial products except the last, which is the output.
         kept=lambda _settings, inputs, _outputs: inputs[0].bytes * (len(inputs) - 2),
-        kernel_families=_float_kernels,
+        kernel_families=_product_kernels,
     ),
     NodeType(
         name="matmul",
