@@ -19,9 +19,9 @@ def random_bytes(shape, seed):
     return np.random.PCG64(seed).random_raw(int(np.prod(shape))).astype(np.uint8).reshape(shape)
 
 
-def random_blocks(name, rows, width, seed=0):
-    """A matrix as a release stores it, with weights of about 1 / sqrt(width). All codes and subscales occur, and scales of both signs."""
-    kind, size = TENSOR_TYPES[name], 2.0 ** -(width.bit_length() // 2)
+def random_blocks(name, rows, width, seed=0, scale=1):
+    """A matrix as a release stores it, with weights of about scale / sqrt(width). All codes and subscales occur, and scales of both signs."""
+    kind, size = TENSOR_TYPES[name], scale * 2.0 ** -(width.bit_length() // 2)
     if not kind.quantized:
         weights = (random_bytes((rows, width, 2), seed).view("<i2")[..., 0] * (2 * size / 30_001)).astype(np.float32)
         if name == "BF16":
