@@ -6,6 +6,7 @@
 import json
 import os
 import random
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -16,16 +17,19 @@ from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import load_tokenizer
-from dcnr.errors import InvalidData
+from dcnr.errors import InvalidData, InvalidNetwork
 from dcnr.huggingface import gguf_tokenizer
+from dcnr.huggingface.gguf_reader import read_header
+from dcnr.huggingface.gguf_sources import local_part
 from dcnr.huggingface.gguf_text import GgufText
 from dcnr.huggingface.gguf_tokenizer import read_text
-from dcnr.huggingface.gguf_tokenizer_table import BYTES, PRE_TOKENIZERS
+from dcnr.huggingface.gguf_tokenizer_table import BYTES, GEMMA4_MARKUP, PRE_TOKENIZERS
+from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.inference.chat.rendering import render
 from dcnr.session.release import TOKENIZER_CONFIG
 from tests import llama_cpp
 from tests.huggingface import text_folders as texts
-from tests.huggingface.test_gguf import QUESTION, READERS, Weights, header, prompts
+from tests.huggingface.test_gguf import QUESTION, READERS, Weights, prompts
 
 VOCAB = 2000
 PIECES = (
@@ -126,18 +130,72 @@ def test_sentencepiece_tokens_equal_llama_cpps(gemma, tmp_path):
     check(sentencepiece(gemma), tmp_path, export=True)
 
 
+def gemma4():
+    words, merges = trained(pre_tokenizers.Metaspace(prepend_scheme="never", split=False))
+    # Like the published vocabulary, it has no token that joins a line break and other text.
+    words = {word: kind for word, kind in words.items() if "\n" not in word or not word.strip("\n")}
+    merges = [merge for merge in merges if merge.replace(" ", "") in words]
+    markup = {"</s>": TokenType.NORMAL, "<turn|>": TokenType.CONTROL} | dict.fromkeys(
+        GEMMA4_MARKUP, TokenType.USER_DEFINED
+    )
+    words = dict.fromkeys(sorted(BYTES), TokenType.BYTE) | words | markup
+    return vocabulary(words, model="gemma4", merges=merges, bos_token_id=1, eos_token_id=6, add_bos_token=False)
+
+
+def test_gemma_4s_tokens_equal_llama_cpps_and_its_html_tag_ends_nothing(tmp_path):
+    check(metadata := gemma4(), tmp_path, export=True)
+    parts, words = read_text(metadata, VOCAB), metadata["tokenizer.ggml.tokens"]
+    assert {words[end] for end in parts.generation["eos_token_id"]} == {"<|im_end|>", "<turn|>", "<|tool_response>"}
+    assert words.index("<|tool_call>") in load_tokenizer(parts.tokenizer).special
+    written = exported(parts, VOCAB)
+    assert written["tokenizer.ggml.model"] == "gemma4"
+    assert written["tokenizer.ggml.token_type"][words.index("<|tool_call>")] == TokenType.USER_DEFINED
+
+
+def test_gemma_4_without_a_bos_in_its_tokenizer_needs_one_in_its_chats():
+    parts = read_text(gemma4(), VOCAB)
+    bare = json.dumps(json.loads(parts.tokenizer) | {"post_processor": None}).encode()
+    text = GgufText(bare, "{{ bos_token }}" + texts.CHATML, parts.generation, VOCAB, 256)
+    assert text.metadata["tokenizer.ggml.add_bos_token"]
+    assert "outside of chats" in text.remarks[0]
+    with pytest.raises(InvalidNetwork, match="chats that do not begin with <s>"):
+        GgufText(bare, texts.CHATML, parts.generation, VOCAB, 256)
+
+
+def test_a_pattern_that_keeps_its_matches_as_granites_does_is_exported(tmp_path):
+    parts = read_text(byte_level() | keys(pre="dbrx"), VOCAB)
+    document = json.loads(parts.tokenizer)
+    document["pre_tokenizer"]["pretokenizers"][0] |= {"behavior": "Removed", "invert": True}
+    parts = replace(parts, tokenizer=json.dumps(document).encode())
+    assert load_tokenizer(parts.tokenizer).encode(TEXT) == their_tokens(exported(parts, VOCAB), tmp_path, TEXT)
+
+
+@pytest.mark.parametrize(
+    "model_type", ["qwen3_5", "qwen3_5_text", "qwen3_5_moe_text", "qwen3_moe", "granite", "mistral3", "smollm3"]
+)
+def test_the_tokenizer_class_of_a_family_is_that_of_transformers(model_type, transformers, tmp_path):
+    (tmp_path / "tokenizer.json").write_bytes(read_text(byte_level(), VOCAB).tokenizer)
+    (tmp_path / "tokenizer_config.json").write_text(json.dumps({"tokenizer_class": "Qwen2Tokenizer"}))
+    (tmp_path / "config.json").write_text(json.dumps(config := {"model_type": model_type}))
+    theirs = json.loads(transformers.AutoTokenizer.from_pretrained(tmp_path).backend_tokenizer.to_str())
+    ours = json.loads(Tokenizer.from_buffer(read_tokenizer(tmp_path, config, VOCAB).data).to_str())
+    assert [ours[key] for key in ("normalizer", "pre_tokenizer")] == [
+        theirs[key] for key in ("normalizer", "pre_tokenizer")
+    ]
+
+
 @pytest.mark.trial(long=True)
 @pytest.mark.parametrize(
-    "name", ["gpt-2", "mpt", "starcoder", "refact", "command-r", "qwen2", "llama-bpe", "deepseek-coder", "llama-spm", "phi-3"]
+    "name", ["gpt-2", "mpt", "starcoder", "refact", "command-r", "qwen2", "qwen35", "llama-bpe", "deepseek-coder", "llama-spm", "phi-3", "gemma-4"]
 )  # fmt: skip
 def test_the_published_vocabularies(name, tmp_path):
     if not (folder := os.environ.get("LLAMA_CPP_VOCABULARIES")):
         pytest.skip("LLAMA_CPP_VOCABULARIES is not set")
     file = Path(folder) / f"ggml-vocab-{name}.gguf"
-    metadata = header(file)
+    metadata = read_header([local_part(file)]).metadata
     parts = read_text(metadata, vocab := len(metadata["tokenizer.ggml.tokens"]))
     tokenizer = load_tokenizer(parts.tokenizer)
-    cases = Path(f"{file}.inp").read_bytes().decode().split("\n__ggml_vocab_test__\n")[:-1]
+    cases = Path(f"{file}.inp").read_bytes().decode().removesuffix(between := "\n__ggml_vocab_test__\n").split(between)
     expected = [list(map(int, line.split())) for line in Path(f"{file}.out").read_text().splitlines()]
     assert len(cases) > 40
     assert [tokenizer.encode(case) for case in cases] == expected

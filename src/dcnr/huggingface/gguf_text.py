@@ -18,9 +18,11 @@ from dcnr.huggingface.gguf_file import Metadata, refusal
 from dcnr.huggingface.gguf_tokenizer_table import (
     BYTES,
     END_KEYS,
-    END_NAMES,
+    GEMMA4,
+    GEMMA4_MARKUP,
     PRE_TOKENIZERS,
     SAMPLING_KEYS,
+    end_names,
     missing_byte,
 )
 from dcnr.huggingface.modelfile import modelfile, render_probes
@@ -71,7 +73,7 @@ class GgufText:
         values, scheme = self._vocabulary(document, ids, vocab)
         words = values["tokens"]
         # llama.cpp knows the usual end tokens by name, so they need no key. Those that end a turn are the first to go without.
-        for names in (END_OF_TURN, END_NAMES):
+        for names in (END_OF_TURN, end_names(ids)):
             by_name = [ids.get(name) for name in names]
             ends.sort(key=lambda end: (end != ids.get(named.get("eos_token", "")), end in by_name))
             if set(ends[len(END_KEYS) :]) <= set(by_name):
@@ -89,6 +91,10 @@ class GgufText:
         begin = prefix[0] if prefix else ids.get(named.get("bos_token", ""), ends[0])
         # llama.cpp has one switch for chats and plain prompts, and drops the template's BOS if it is on. Chats decide.
         add_bos = bool(prefix) and (not template or sample.startswith(words[begin]))
+        if values["model"] == GEMMA4 and not add_bos:
+            if not (add_bos := sample.startswith(words[begin])):
+                raise refusal(f"chats that do not begin with {words[begin]}", "it with Gemma 4's tokenizer")
+            self.remarks.append(f"llama.cpp also begins prompts outside of chats with {words[begin]}")
         if prefix and not add_bos:
             self.remarks.append(f"begin prompts outside of chats with {words[begin]}: the chat template has none")
         space = self._space(scheme, template, probes, [token["content"] for token in document["added_tokens"]])
@@ -134,7 +140,7 @@ class GgufText:
         if found not in _BYTE_LEVEL and found not in _SENTENCEPIECE:
             raise refusal(
                 f"a tokenizer with the steps [{', '.join(found)}]",
-                "those of GPT-2, StarCoder, Qwen 2, Llama 2, Llama 3, Tekken, DeepSeek Coder or Gemma",
+                "those of GPT-2, StarCoder, Qwen 2, Qwen3.5, Llama 2, Llama 3, Tekken, DeepSeek Coder or Gemma",
             )
         if (size := max(ids.values()) + 1) > vocab:
             raise refusal(f"a tokenizer with {size:,} tokens", f"at most the model's {vocab:,}")
@@ -147,18 +153,20 @@ class GgufText:
             for flag in ("lstrip", "rstrip", "single_word", *["normalized"] * (scheme == "prepend")):
                 if token[flag]:
                     raise refusal(f"the added token {token['content']!r} with {flag}", "one without")
-            if token["special"]:
+            if token["special"] and token["content"] not in GEMMA4_MARKUP:
                 types[token["id"]] = TokenType.CONTROL
             elif found in _BYTE_LEVEL or SPACE not in token["content"]:  # Text has spaces instead, which merges join.
                 types[token["id"]] = TokenType.USER_DEFINED
         values: Metadata = {"tokens": words, "token_type": list(map(int, types))}
+        # llama.cpp needs a merge. This one never applies to bytes.
+        merges = [" ".join(pair) for pair in model["merges"] or [(SPACE, SPACE)]]
         if found in _BYTE_LEVEL:
-            # llama.cpp needs a merge. This one never applies.
-            merges = [" ".join(pair) for pair in model["merges"] or [(SPACE, SPACE)]]
             return values | {"model": "gpt2", "pre": _BYTE_LEVEL[found], "merges": merges}, scheme
         if missing := missing_byte(ids):
             raise refusal(f"no token {missing}", "one for each byte")
-        # llama.cpp has no merges for SentencePiece: it joins the neighbors that give the token with the highest score.
+        if scheme == "never" and "<turn|>" in ids:
+            return values | {"model": GEMMA4, "merges": merges}, scheme
+        # llama.cpp has no merges for other SentencePiece models: it joins the neighbors that give the token with the highest score.
         ranks = {left + right: rank for rank, (left, right) in reversed(list(enumerate(model["merges"])))}
         for word, kind in zip(words, types, strict=True):
             splits = ((word[:cut], word[cut:]) for cut in range(1, len(word)))

@@ -53,14 +53,14 @@ class TextParts:
 def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
     """Read the text metadata of a model with ``vocab`` embeddings. Raises :class:`InvalidData` if it is malformed or not supported."""
     model = _value(metadata, "model", "")
-    if model not in ("gpt2", "llama"):
-        raise _invalid("model", _shown(model), "gpt2 (byte-level BPE) or llama (SentencePiece)")
+    if model not in ("gpt2", "llama", table.GEMMA4):
+        raise _invalid("model", _shown(model), "gpt2 (byte-level BPE), llama or gemma4 (SentencePiece)")
     pre = _pre_tokenizer(metadata) if model == "gpt2" else None
     words, added = _vocabulary(metadata, vocab)
     ids = {word: number for number, word in enumerate(words)}
     given = {key: _value(metadata, f"{key}_token_id", -1) for key in (*_NAMED, *_END_KEYS)}
     # As in llama.cpp, an id outside of the vocabulary counts as missing.
-    known = {} if pre else dict(_SENTENCEPIECE_IDS)
+    known = dict(_SENTENCEPIECE_IDS) if model == "llama" else {}
     known |= {key: number for key, number in given.items() if 0 <= number < len(words)}
     document = _byte_level(metadata, ids, pre) if pre else _sentencepiece(metadata, ids, added)
     flags = dict.fromkeys(("single_word", "lstrip", "rstrip", "normalized"), False)
@@ -69,7 +69,7 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
     ]
 
     template, remarks = _template(metadata), []
-    if _value(metadata, "add_bos_token", pre is None or pre.ignore_merges):
+    if _value(metadata, "add_bos_token", pre is None or pre.ignore_merges) or model == table.GEMMA4:
         if "bos" not in known:
             raise _invalid("bos_token_id", "no token", "one, because add_bos_token is set")
         document["post_processor"] = _beginning_with(bos := words[known["bos"]], known["bos"])
@@ -78,10 +78,11 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
             template = "{% if true %}{{ bos_token }}{% endif %}\n" + template
     if _value(metadata, "add_eos_token", False):
         remarks.append("add_eos_token is ignored: no end token is appended to prompts")
+    end_names = table.end_names(added)
     ends = [
         *(known[key] for key in _END_KEYS if key in known),
         *(number for number in _array(metadata, "eos_token_ids", int) if 0 <= number < len(words)),  # Ollama's key.
-        *(ids[word] for word in added if word in table.END_NAMES),
+        *(ids[word] for word in added if word in end_names),
     ]
     if not 1 <= len(ends := list(dict.fromkeys(ends))) <= LIMITS.max_stop_tokens:
         raise _invalid("eos_token_id", f"{len(ends):,} end tokens", f"1 to {LIMITS.max_stop_tokens}")
@@ -154,10 +155,11 @@ def _vocabulary(metadata: Mapping[str, Any], vocab: int) -> tuple[list[str], dic
     word, count = Counter(words).most_common(1)[0]
     if count > 1:
         raise _invalid("tokens", f"{_shown(word)} {count:,} times", "each token once")
+    by_name = {*table.end_names(words), *table.GEMMA4_MARKUP}
     added = {
         word: special
         for word, kind in zip(words, types, strict=False)
-        if (special := kind in (TokenType.CONTROL, TokenType.UNKNOWN) or word in table.END_NAMES)
+        if (special := kind in (TokenType.CONTROL, TokenType.UNKNOWN) or word in by_name)
         or kind == TokenType.USER_DEFINED
     }
     if len(added) > _ADDED_MOST:
@@ -171,23 +173,27 @@ def _bpe(ids: Mapping[str, int], merges: Sequence[tuple[str, str]], **options: b
     return {"type": "BPE", **options, "vocab": ids, "merges": merges}
 
 
-def _byte_level(metadata: Mapping[str, Any], ids: Mapping[str, int], pre: table.PreTokenizer) -> dict[str, Any]:
+def _listed_merges(metadata: Mapping[str, Any], ids: Mapping[str, int]) -> list[tuple[str, str]]:
     if not (listed := _array(metadata, "merges", str)):
-        raise _invalid("merges", "none", "those of a byte-level BPE")
+        raise _invalid("merges", "none", "those of a BPE")
     pairs = (merge.partition(" ")[::2] for merge in dict.fromkeys(listed))
     merges = list(islice((pair for pair in pairs if pair[0] in ids and pair[1] in ids), _MERGES_MOST + 1))
     if unknown := next((left + right for left, right in merges if left + right not in ids), ""):
         raise _invalid("merges", f"one that gives {_shown(unknown)}", "a token of the vocabulary")
+    return merges
+
+
+def _byte_level(metadata: Mapping[str, Any], ids: Mapping[str, int], pre: table.PreTokenizer) -> dict[str, Any]:
     return {
         "pre_tokenizer": {"type": "Sequence", "pretokenizers": pre.steps},
         "decoder": pre.steps[-1],
-        "model": _bpe(ids, merges, ignore_merges=pre.ignore_merges),
+        "model": _bpe(ids, _listed_merges(metadata, ids), ignore_merges=pre.ignore_merges),
     }
 
 
-def _sentencepiece(metadata: Mapping[str, Any], ids: Mapping[str, int], added: Mapping[str, bool]) -> dict[str, Any]:
-    if missing := table.missing_byte(ids):
-        raise _invalid("tokens", f"no token {missing}", "one for each byte")
+def _scored_merges(
+    metadata: Mapping[str, Any], ids: Mapping[str, int], added: Mapping[str, bool]
+) -> list[tuple[str, str]]:
     count = len(metadata["tokenizer.ggml.tokens"])
     scores = _array(metadata, "scores", float, int, length=count) or [0.0] * count
     if any(map(math.isnan, scores)):
@@ -196,10 +202,17 @@ def _sentencepiece(metadata: Mapping[str, Any], ids: Mapping[str, int], added: M
     # spaces, where the leftmost pair is the one whose left part has already grown.
     splits = ((word[:cut], word[cut:]) for word in ids if not added.get(word) for cut in range(1, len(word)))
     merges = list(islice((pair for pair in splits if pair[0] in ids and pair[1] in ids), _MERGES_MOST + 1))
-    merges.sort(key=lambda pair: (-scores[ids["".join(pair)]], -len(pair[0])))
+    return sorted(merges, key=lambda pair: (-scores[ids["".join(pair)]], -len(pair[0])))
+
+
+def _sentencepiece(metadata: Mapping[str, Any], ids: Mapping[str, int], added: Mapping[str, bool]) -> dict[str, Any]:
+    if missing := table.missing_byte(ids):
+        raise _invalid("tokens", f"no token {missing}", "one for each byte")
+    scored = _value(metadata, "model", "") != table.GEMMA4
+    merges = _scored_merges(metadata, ids, added) if scored else _listed_merges(metadata, ids)
     normalizers: list[Any] = [{"type": "Replace", "pattern": {"String": " "}, "content": SPACE}]
     decoders = [*SENTENCEPIECE_DECODER]
-    if _value(metadata, "add_space_prefix", True):
+    if scored and _value(metadata, "add_space_prefix", True):
         normalizers.insert(0, {"type": "Prepend", "prepend": SPACE})
         decoders.append(STRIP_SPACE)
     return {

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS
+from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS, QWEN3_5_WORDS
 
 LLAMA3_WORDS = QWEN2_WORDS.replace(r"|\p{N}|", r"|\p{N}{1,3}|")
 _CASED_WORDS = r"{0}{1}*{2}+|{0}{1}+{2}*|\p{{N}}| ?[^\s\p{{L}}\p{{N}}]+[\r\n/]*|\s*[\r\n]+|\s+(?!\S)|\s+"
@@ -18,8 +18,10 @@ _DEEPSEEK_CODER = (r"[\r\n]", r"\s?\p{L}+", r"\s?\p{P}+", "[\u0800-\u9fa5\uac00-
 _GPT2 = {"type": "ByteLevel", "add_prefix_space": False, "trim_offsets": True, "use_regex": True}
 
 
-def _splitting(*patterns: str) -> list[Mapping[str, Any]]:
-    splits = [{"type": "Split", "pattern": {"Regex": one}, "behavior": "Isolated", "invert": False} for one in patterns]
+def _splitting(*patterns: str, invert: bool = False) -> list[Mapping[str, Any]]:
+    """Returns the steps that split at patterns. ``invert``: keep only the matches, which is the same for a pattern that matches all text."""
+    options = {"behavior": "Removed" if invert else "Isolated", "invert": invert}
+    splits = [{"type": "Split", "pattern": {"Regex": one}, **options} for one in patterns]
     return [*splits, _GPT2 | {"use_regex": False}]
 
 
@@ -42,7 +44,9 @@ PRE_TOKENIZERS = (
         steps=[{"type": "Digits", "individual_digits": True}, _GPT2],
     ),
     PreTokenizer(names="qwen2 deepseek-r1-qwen kormo megrez stablelm2 hunyuan", steps=_splitting(QWEN2_WORDS)),
+    PreTokenizer(names="qwen35", steps=_splitting(QWEN3_5_WORDS)),
     PreTokenizer(names="dbrx smaug-bpe", steps=_splitting(LLAMA3_WORDS)),
+    PreTokenizer(names="dbrx smaug-bpe", steps=_splitting(LLAMA3_WORDS, invert=True)),
     PreTokenizer(
         names="llama-bpe llama3 llama-v3 falcon3 midm-2.0", steps=_splitting(LLAMA3_WORDS), ignore_merges=True
     ),
@@ -57,9 +61,21 @@ END_NAMES = frozenset((
     "<|eot_id|>", "<|eom_id|>", "<|im_end|>", "<|end|>", "<end_of_turn>", "<end_of_utterance>", "<|endoftext|>", "<|end_of_text|>",
     "</s>", "<eos>", "<EOT>", "_<EOT>", "[EOT]", "[EOS]", "<\uff5cend\u2581of\u2581sentence\uff5c>",
     "<|fim_pad|>", "<fim-pad>", "<fim_pad>", "<PAD>", "[PAD]", "<|fim_repo|>", "<|repo_name|>", "<fim-repo>", "<REPO>", "<reponame>",
-    "<|file_sep|>",
+    "<|file_sep|>", "<turn|>", "<|tool_response>",
 ))  # fmt: skip
-"""Tokens that llama.cpp makes special and stops at, whatever the file says about them."""
+"""Tokens that llama.cpp makes special and stops at, whatever the file says about them. See :func:`end_names` for the exception."""
+GEMMA4 = "gemma4"
+"""The ``tokenizer.ggml.model`` of a SentencePiece vocabulary with a list of merges instead of scores. llama.cpp always adds its BOS."""
+GEMMA4_MARKUP = (
+    "<|channel>",
+    "<channel|>",
+    "<|tool_call>",
+    "<tool_call|>",
+    "<|tool_response>",
+    "<tool_response|>",
+    '<|"|>',
+)
+"""Special tokens of Gemma 4 that a file marks as user-defined, because llama.cpp's parser of answers has to see them."""
 SAMPLING_KEYS = {
     "temperature": "temp",
     "top_k": "top_k",
@@ -75,3 +91,8 @@ def missing_byte(words: Collection[str]) -> str:
     """Returns a token that a SentencePiece vocabulary needs to encode every text, or ''."""
     characters = {f"<0x{ord(word):02X}>" for word in words if len(word) == 1 and word.isascii()}
     return min(BYTES.difference(words, characters), default="")
+
+
+def end_names(words: Collection[str]) -> frozenset[str]:
+    """Returns the names at which llama.cpp stops in this vocabulary. In Gemma 4's, ``</s>`` is an HTML tag."""
+    return END_NAMES - {"</s>"} if "<|tool_response>" in words else END_NAMES

@@ -12,19 +12,32 @@ from typing import Any
 from dcnr.inference.special_tokens import steps
 
 GPT2, QWEN2, LLAMA, GEMMA = "GPT2Tokenizer", "Qwen2Tokenizer", "LlamaTokenizer", "GemmaTokenizer"
+QWEN3_5 = "Qwen3_5Tokenizer"
 DEFAULT_TOKENS: Mapping[str, Mapping[str, str]] = {
     GPT2: dict.fromkeys(("bos_token", "eos_token", "unk_token"), "<|endoftext|>"),
-    QWEN2: dict.fromkeys(("eos_token", "unk_token", "pad_token"), "<|endoftext|>"),
+    **{name: dict.fromkeys(("eos_token", "unk_token", "pad_token"), "<|endoftext|>") for name in (QWEN2, QWEN3_5)},
     LLAMA: {"bos_token": "<s>", "eos_token": "</s>", "unk_token": "<unk>"},
     GEMMA: {f"{name}_token": f"<{name}>" for name in ("bos", "eos", "unk", "pad", "mask")},
 }
-FORCED: Mapping[str, str] = {"qwen2": QWEN2, "mistral": "", "ministral": ""}
+FORCED: Mapping[str, str] = {
+    "qwen2": QWEN2,
+    **dict.fromkeys(("qwen3_5", "qwen3_5_moe", "qwen3_5_moe_text"), QWEN3_5),
+    **dict.fromkeys(("mistral", "ministral", "mistral3", "ministral3", "granite"), ""),
+}
 """Tokenizer class that ``AutoTokenizer`` uses for these model types whatever ``tokenizer_class`` says; '' = plain ``tokenizer.json``."""
-_USUAL = {"gpt2": GPT2, "starcoder2": GPT2, "qwen3": QWEN2, "gemma": GEMMA, "gemma3_text": GEMMA}
+_USUAL = {
+    **dict.fromkeys(("gpt2", "starcoder2"), GPT2),
+    **dict.fromkeys(("qwen3", "qwen3_moe"), QWEN2),
+    **dict.fromkeys(("gemma", "gemma3", "gemma3_text"), GEMMA),
+    "qwen3_5_text": QWEN3_5,
+}
 """Default tokenizer class by model type, for folders without ``tokenizer_class``."""
 QWEN2_WORDS = (
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 )
+QWEN3_5_WORDS = QWEN2_WORDS.replace(r"\p{L}+", r"[\p{L}\p{M}]+").replace(r"[^\s\p{L}", r"[^\s\p{L}\p{M}")
+"""Qwen 2's pattern with combining marks as parts of words, which matters in scripts such as Devanagari and Thai."""
+_WORDS = {QWEN2: QWEN2_WORDS, QWEN3_5: QWEN3_5_WORDS}
 SPACE = "\u2581"
 SENTENCEPIECE_DECODER: tuple[Mapping[str, Any], ...] = (
     {"type": "Replace", "pattern": {"String": SPACE}, "content": " "},
@@ -47,7 +60,7 @@ def suits(name: str, document: Mapping[str, Any]) -> bool:
     byte_level = any(
         step["type"] == "ByteLevel" for key in ("pre_tokenizer", "decoder") for step in steps(document.get(key))
     )
-    return "merges" in document["model"] and byte_level == (name in (GPT2, QWEN2))
+    return "merges" in document["model"] and byte_level == (name in (GPT2, *_WORDS))
 
 
 def rebuilt(name: str, document: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -77,8 +90,8 @@ def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[A
     byte_level = {"type": "ByteLevel", "add_prefix_space": prefixed, "trim_offsets": True, "use_regex": name == GPT2}
     if name == GPT2:
         return [], [byte_level], [byte_level]
-    if name == QWEN2:
-        words = {"type": "Split", "pattern": {"Regex": QWEN2_WORDS}, "behavior": "Isolated", "invert": False}
+    if name in _WORDS:
+        words = {"type": "Split", "pattern": {"Regex": _WORDS[name]}, "behavior": "Isolated", "invert": False}
         return [{"type": "NFC"}], [words, byte_level], [byte_level]
     decoder = [*SENTENCEPIECE_DECODER]
     if name == GEMMA:
