@@ -1,42 +1,31 @@
-"""Node types for attention: attention, attention_head, mask."""
+"""Node types for attention: attention, attention_head. Their config keys, checks and shapes."""
 
 from __future__ import annotations
 
 import math
 
-from dcnr.model.declarations import AdapterPart, LoRASite, StateSpec
+from dcnr.model.catalogue import attention_arithmetic as arithmetic
+from dcnr.model.declarations import AdapterPart, LoRASite
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import (
-    DTYPE_BYTES,
     ROPE_THETA,
     SEQ_LEN,
-    Call,
     Example,
     Inputs,
     Key,
-    Library,
     Mismatch,
     NodeType,
-    ParameterSpec,
     Settings,
-    Tensor,
-    Tensors,
     TensorSpec,
-    Weights,
     base_kernels,
     copy_of,
     dimension,
-    expect_float,
     expect_last,
     flag,
     integer,
-    matrix,
     number,
-    per_element,
     text,
-    vector,
 )
-from dcnr.model.weight_formats import PANEL
 
 
 def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
@@ -45,50 +34,6 @@ def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
     if len(spec.shape) != 2 or (limit is not None and spec.shape[0] > integer(settings, "seq_len")):
         bound = "" if limit is None else f" with T <= {limit} (seq_len)"
         raise Mismatch(f"found input {spec}, expected [T, {settings['input_dim']}]{bound}")
-
-
-def _scores(settings: Settings, steps: int, width: int) -> int:
-    """Returns attention's FLOPs for QK^T and for weighting V. Causal kernels skip half, except with a sliding window's mask."""
-    skipped = bool(settings["causal"]) and settings.get("window") is None
-    return 4 * steps * steps * width // (2 if skipped else 1)
-
-
-def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
-    """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
-    size = integer(settings, "head_dim")
-    made = lib.linear(tensor, weights, f"{name}.weight", f"{name}.bias")
-    part = made.view(*tensor.shape[:2], heads, size)
-    gain = weights.get(f"{name}_norm.weight")
-    if gain is not None:
-        part = lib.functional.rms_norm(part, (size,), gain, _QK_EPS)
-    if name != "v" and text(settings, "position_encoding") == "rope":
-        part = lib.rotate(part, number(settings, "rope_theta"), *_rope_scaling(settings))
-    return part
-
-
-def _rope_scaling(settings: Settings) -> tuple[float, str, int]:
-    """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
-    if settings.get("rope_scaling") is None:
-        return 1.0, "linear", 0
-    original = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
-    return number(settings, "rope_scaling"), text(settings, "rope_type"), original
-
-
-def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
-    """Returns the sliding-window mask [T, T]: whether the key (column) lies within the window of the query (row)."""
-    position = lib.torch.arange(length)
-    distance = position.unsqueeze(1) - position
-    return (distance < window) & ((distance >= 0) if causal else (distance > -window))
-
-
-def _kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
-    """Declares a token's key and value for each KV head, padded to whole panels, and their scales."""
-    heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
-    size = integer(settings, "head_dim")
-    return (
-        StateSpec(per="token", shape=(heads, 2, size + -size % PANEL), quantized=True),
-        StateSpec(per="token", shape=(heads, 2)),
-    )
 
 
 def _projection_targets(site: LoRASite) -> tuple[AdapterPart, ...]:
@@ -149,69 +94,6 @@ def _rope_scaling_check(settings: Settings) -> tuple[str, ...]:
     return ()
 
 
-def _attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
-    columns, head = integer(settings, "input_dim"), integer(settings, "head_dim")
-    width, kv_width = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
-    specs: list[ParameterSpec] = []
-    for name, rows in (("q", width), ("k", kv_width), ("v", kv_width)):
-        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
-        if settings["qkv_bias"]:
-            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
-    if settings["qk_norm"] == "rms":
-        specs.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in "qk")
-    if settings["output_projection"]:
-        rows = integer(settings, "dim")
-        specs.append(matrix(settings, "o.weight", (rows, width), "output_init_std"))
-        if settings["out_bias"]:
-            specs.append(vector(settings, "o.bias", rows, "zeros"))
-    return tuple(specs)
-
-
-def _attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    settings = call.settings
-    heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
-    rows, length, _ = inputs[0].shape
-    counts = {"q": heads, "k": kv_heads, "v": kv_heads}
-    q, k, v = (
-        _project(lib, tensor, weights, name, counts[name], settings).transpose(1, 2)
-        for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
-    )
-    causal, mask = flag(settings, "causal"), None
-    if settings["window"] is not None:
-        causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal).to(q.device)
-    mixed = lib.functional.scaled_dot_product_attention(
-        q, k, v, attn_mask=mask, is_causal=causal, scale=number(settings, "scale"), enable_gqa=kv_heads != heads
-    )
-    output = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
-    if flag(settings, "output_projection"):
-        output = lib.linear(output, weights, "o.weight", "o.bias")
-    return (output,)
-
-
-def _attention_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    steps = inputs[0].shape[0]
-    width = integer(settings, "num_heads") * integer(settings, "head_dim")
-    projections = sum(math.prod(p.shape) for p in _attention_parameters(settings) if len(p.shape) == 2)
-    return 2 * steps * projections + _scores(settings, steps, width)
-
-
-def _attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    """Returns the bytes saved for backward: q, k, v before and after norm and RoPE, the heads' output, and the softmax's log-sum-exp. With
-    a window, which fused kernels do not support, the scores are saved too."""
-    heads, steps = integer(settings, "num_heads"), inputs[0].shape[0]
-    width = (2 * heads + 2 * integer(settings, "num_kv_heads")) * integer(settings, "head_dim")
-    copies = 1 + (settings["position_encoding"] == "rope") + (settings["qk_norm"] == "rms")
-    scores = steps * heads if settings["window"] is not None else heads
-    return steps * (copies * width + scores) * DTYPE_BYTES[inputs[0].dtype]
-
-
-def _attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    """Returns the bytes kept for deferred weight gradients: the projections' inputs and output gradients."""
-    matrices = [p.shape for p in _attention_parameters(settings) if len(p.shape) == 2]
-    read = integer(settings, "input_dim") + (matrices[-1][1] if settings["output_projection"] else 0)
-    return inputs[0].shape[0] * (read + sum(rows for rows, _ in matrices)) * DTYPE_BYTES[inputs[0].dtype]
-
-
 def _attention_infer(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] | None) -> Settings:
     shape = inputs[0].shape
     if len(shape) != 2:
@@ -247,83 +129,11 @@ def _head_shape(settings: Settings, inputs: Inputs) -> Inputs:
     return (TensorSpec(shape=(spec.shape[0], integer(settings, "head_dim")), dtype=spec.dtype),)
 
 
-def _head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
-    rows, columns = integer(settings, "head_dim"), integer(settings, "input_dim")
-    specs: list[ParameterSpec] = []
-    for name in "qkv":
-        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
-        if settings["bias"]:
-            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
-    return tuple(specs)
-
-
-def _head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    q, k, v = (
-        _project(lib, tensor, weights, name, 1, call.settings).transpose(1, 2)
-        for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
-    )
-    mixed = lib.functional.scaled_dot_product_attention(q, k, v, is_causal=flag(call.settings, "causal"))
-    return (mixed.squeeze(1),)
-
-
-def _head_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    steps, head = inputs[0].shape[0], integer(settings, "head_dim")
-    return 6 * inputs[0].elements * head + _scores(settings, steps, head)
-
-
-def _head_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    copies = 2 if settings["position_encoding"] == "rope" else 1
-    per_position = copies * 3 * integer(settings, "head_dim") + 1
-    return inputs[0].shape[0] * per_position * DTYPE_BYTES[inputs[0].dtype]
-
-
-def _head_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    width = integer(settings, "input_dim") + 3 * integer(settings, "head_dim")
-    return inputs[0].shape[0] * width * DTYPE_BYTES[inputs[0].dtype]
-
-
 def _head_infer(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] | None) -> Settings:
     shape = inputs[0].shape
     return {"input_dim": shape[-1], "seq_len": shape[0]} if len(shape) == 2 else {}
 
 
-# --- mask --------------------------------------------------------------------------------------------------
-
-
-def _mask_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (spec,) = inputs
-    expect_float(settings, spec)
-    if len(spec.shape) < 2 or spec.shape[-1] != spec.shape[-2]:
-        raise Mismatch(f"found input {spec}, expected [.., T, T]")
-    return inputs
-
-
-def _mask_check(settings: Settings) -> tuple[str, ...]:
-    precision = settings["activation_precision"] or settings["precision"]
-    most = MASK_MOST.get(str(precision), math.inf)
-    if abs(number(settings, "mask_val")) > most:
-        return (f"config key 'mask_val': found {settings['mask_val']}, expected at most {most:g} away from 0",)
-    return ()
-
-
-def _mask(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
-    """Masks attention scores. The random part is a fixed pattern, also outside of training, and never hides the diagonal."""
-    settings, (x,) = call.settings, inputs
-    length, rate = x.shape[-1], number(settings, "random_prob")
-    hidden = lib.torch.zeros(length, length, dtype=lib.torch.bool)
-    if flag(settings, "causal"):
-        hidden |= lib.torch.ones_like(hidden).triu(1)
-    if rate:
-        hidden |= lib.fixed_pattern(integer(settings, "seed"), length, rate) & ~lib.torch.eye(
-            length, dtype=hidden.dtype
-        )
-    return (x.masked_fill(hidden.to(x.device), number(settings, "mask_val")),)
-
-
-MASK_MOST = {"float32": 3.4028234663852886e38, "bf16": 3.3895313892515355e38}
-"""Largest finite value of each precision, which bounds ``mask_val``: torch refuses to fill with a larger one."""
-_QK_EPS = 1e-6
-"""Epsilon of the norm of queries and keys, as in published models."""
 _PROJECTIONS = (("q.weight", "k.weight", "v.weight"), ("o.weight",))
 _CAUSAL = Key(name="causal", kind="bool", default=True, about="Whether positions attend to earlier positions only.")
 _POSITION_ENCODING = Key(
@@ -412,7 +222,7 @@ TYPES = (
             ),
         ),
         shape=_attention_shape,
-        kernel=_attention,
+        kernel=arithmetic.attention,
         examples=(
             Example(config={"num_heads": 2, "dim": 8}, inputs=((5, 8),)),
             Example(
@@ -444,15 +254,15 @@ TYPES = (
             Example(config={"num_heads": 2, "dim": 8, "scale": 0.2}, inputs=((5, 8),)),
         ),
         check=_attention_check,
-        parameters=_attention_parameters,
+        parameters=arithmetic.attention_parameters,
         orthogonalised=True,
-        flops=_attention_flops,
-        kept=_attention_kept,
-        factors=_attention_factors,
+        flops=arithmetic.attention_flops,
+        kept=arithmetic.attention_kept,
+        factors=arithmetic.attention_factors,
         infer=_attention_infer,
         kernel_families=base_kernels,
         matrices=_PROJECTIONS,
-        state=_kv_cache,
+        state=arithmetic.kv_cache,
         lora_targets=_projection_targets,
     ),
     NodeType(
@@ -470,7 +280,7 @@ TYPES = (
             Key(name="bias", kind="bool", default=False, about="Whether queries, keys and values have biases."),
         ),
         shape=_head_shape,
-        kernel=_head,
+        kernel=arithmetic.head,
         examples=(
             Example(config={"input_dim": 6, "head_dim": 4}, inputs=((5, 6),)),
             Example(
@@ -479,42 +289,15 @@ TYPES = (
             ),
         ),
         check=_rotation_check,
-        parameters=_head_parameters,
+        parameters=arithmetic.head_parameters,
         orthogonalised=True,
-        flops=_head_flops,
-        kept=_head_kept,
-        factors=_head_factors,
+        flops=arithmetic.head_flops,
+        kept=arithmetic.head_kept,
+        factors=arithmetic.head_factors,
         infer=_head_infer,
         kernel_families=base_kernels,
         matrices=_PROJECTIONS,
-        state=_kv_cache,
+        state=arithmetic.kv_cache,
         lora_targets=_projection_targets,
-    ),
-    NodeType(
-        name="mask",
-        purpose="Overwrites hidden positions in attention scores.",
-        shapes="[.., T, T] -> [.., T, T]",
-        keys=(
-            _CAUSAL,
-            Key(name="mask_val", kind="float", default=-1e9, about="Value of hidden positions."),
-            Key(
-                name="random_prob",
-                kind="float",
-                default=0.0,
-                least=0.0,
-                below=1.0,
-                about="Share of positions that are also hidden, by a fixed random pattern.",
-            ),
-            Key(name="seed", kind="int", default=0, least=0, below=2**63, about="Seed of that pattern."),
-        ),
-        check=_mask_check,
-        shape=_mask_shape,
-        kernel=_mask,
-        examples=(
-            Example(inputs=((2, 4, 4),)),
-            Example(config={"causal": False, "random_prob": 0.5, "mask_val": -3.0, "seed": 5}, inputs=((4, 4),)),
-        ),
-        flops=per_element(1),
-        kept=lambda _settings, inputs, _outputs: math.prod(inputs[0].shape[-2:]),
     ),
 )

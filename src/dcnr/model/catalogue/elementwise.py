@@ -1,7 +1,8 @@
-"""Node types that work elementwise or along the last axis: activations, softmax, dropout, scale."""
+"""Node types that work elementwise or along the last axis: activations, softmax, dropout, scale, mask."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from dcnr.model.node_type import (
@@ -21,6 +22,8 @@ from dcnr.model.node_type import (
     always,
     base_kernels,
     expect_float,
+    flag,
+    integer,
     kept_copies,
     number,
     per_element,
@@ -57,6 +60,38 @@ def _dropout(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
     return (inputs[0] * lib.dropout_mask(call, inputs[0], rate),)
 
 
+def _mask_shape(settings: Settings, inputs: Inputs) -> Inputs:
+    (spec,) = inputs
+    expect_float(settings, spec)
+    if len(spec.shape) < 2 or spec.shape[-1] != spec.shape[-2]:
+        raise Mismatch(f"found input {spec}, expected [.., T, T]")
+    return inputs
+
+
+def _mask_check(settings: Settings) -> tuple[str, ...]:
+    precision = settings["activation_precision"] or settings["precision"]
+    most = MASK_MOST.get(str(precision), math.inf)
+    if abs(number(settings, "mask_val")) > most:
+        return (f"config key 'mask_val': found {settings['mask_val']}, expected at most {most:g} away from 0",)
+    return ()
+
+
+def _mask(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
+    """Masks attention scores. The random part is a fixed pattern, also outside of training, and never hides the diagonal."""
+    settings, (x,) = call.settings, inputs
+    length, rate = x.shape[-1], number(settings, "random_prob")
+    hidden = lib.torch.zeros(length, length, dtype=lib.torch.bool)
+    if flag(settings, "causal"):
+        hidden |= lib.torch.ones_like(hidden).triu(1)
+    if rate:
+        hidden |= lib.fixed_pattern(integer(settings, "seed"), length, rate) & ~lib.torch.eye(
+            length, dtype=hidden.dtype
+        )
+    return (x.masked_fill(hidden.to(x.device), number(settings, "mask_val")),)
+
+
+MASK_MOST = {"float32": 3.4028234663852886e38, "bf16": 3.3895313892515355e38}
+"""Largest finite value of each precision, which bounds ``mask_val``: torch refuses to fill with a larger one."""
 _SAME = "[..] -> [..]"
 
 
@@ -159,5 +194,32 @@ TYPES = (
         examples=(Example(config={"factor": -0.3}),),
         flops=per_element(1),
         kernel_families=base_kernels,
+    ),
+    NodeType(
+        name="mask",
+        purpose="Overwrites hidden positions in attention scores.",
+        shapes="[.., T, T] -> [.., T, T]",
+        keys=(
+            Key(name="causal", kind="bool", default=True, about="Whether positions attend to earlier positions only."),
+            Key(name="mask_val", kind="float", default=-1e9, about="Value of hidden positions."),
+            Key(
+                name="random_prob",
+                kind="float",
+                default=0.0,
+                least=0.0,
+                below=1.0,
+                about="Share of positions that are also hidden, by a fixed random pattern.",
+            ),
+            Key(name="seed", kind="int", default=0, least=0, below=2**63, about="Seed of that pattern."),
+        ),
+        check=_mask_check,
+        shape=_mask_shape,
+        kernel=_mask,
+        examples=(
+            Example(inputs=((2, 4, 4),)),
+            Example(config={"causal": False, "random_prob": 0.5, "mask_val": -3.0, "seed": 5}, inputs=((4, 4),)),
+        ),
+        flops=per_element(1),
+        kept=lambda _settings, inputs, _outputs: math.prod(inputs[0].shape[-2:]),
     ),
 )

@@ -1,0 +1,170 @@
+"""The parameters, forward functions and cost estimates of the attention types in :mod:`dcnr.model.catalogue.attention`."""
+
+from __future__ import annotations
+
+import math
+
+from dcnr.model.declarations import StateSpec
+from dcnr.model.node_type import (
+    DTYPE_BYTES,
+    Call,
+    Inputs,
+    Library,
+    ParameterSpec,
+    Settings,
+    Tensor,
+    Tensors,
+    Weights,
+    flag,
+    integer,
+    matrix,
+    number,
+    text,
+    vector,
+)
+from dcnr.model.weight_formats import PANEL
+
+QK_EPS = 1e-6
+"""Epsilon of the norm of queries and keys, as in published models."""
+
+
+def _scores(settings: Settings, steps: int, width: int) -> int:
+    """Returns attention's FLOPs for QK^T and for weighting V. Causal kernels skip half, except with a sliding window's mask."""
+    skipped = bool(settings["causal"]) and settings.get("window") is None
+    return 4 * steps * steps * width // (2 if skipped else 1)
+
+
+def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
+    """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
+    size = integer(settings, "head_dim")
+    made = lib.linear(tensor, weights, f"{name}.weight", f"{name}.bias")
+    part = made.view(*tensor.shape[:2], heads, size)
+    gain = weights.get(f"{name}_norm.weight")
+    if gain is not None:
+        part = lib.functional.rms_norm(part, (size,), gain, QK_EPS)
+    if name != "v" and text(settings, "position_encoding") == "rope":
+        part = lib.rotate(part, number(settings, "rope_theta"), *_rope_scaling(settings))
+    return part
+
+
+def _rope_scaling(settings: Settings) -> tuple[float, str, int]:
+    """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
+    if settings.get("rope_scaling") is None:
+        return 1.0, "linear", 0
+    original = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
+    return number(settings, "rope_scaling"), text(settings, "rope_type"), original
+
+
+def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
+    """Returns the sliding-window mask [T, T]: whether the key (column) lies within the window of the query (row)."""
+    position = lib.torch.arange(length)
+    distance = position.unsqueeze(1) - position
+    return (distance < window) & ((distance >= 0) if causal else (distance > -window))
+
+
+def kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
+    """Declares a token's key and value for each KV head, padded to whole panels, and their scales."""
+    heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
+    size = integer(settings, "head_dim")
+    return (
+        StateSpec(per="token", shape=(heads, 2, size + -size % PANEL), quantized=True),
+        StateSpec(per="token", shape=(heads, 2)),
+    )
+
+
+def attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
+    columns, head = integer(settings, "input_dim"), integer(settings, "head_dim")
+    width, kv_width = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
+    specs: list[ParameterSpec] = []
+    for name, rows in (("q", width), ("k", kv_width), ("v", kv_width)):
+        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
+        if settings["qkv_bias"]:
+            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
+    if settings["qk_norm"] == "rms":
+        specs.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in "qk")
+    if settings["output_projection"]:
+        rows = integer(settings, "dim")
+        specs.append(matrix(settings, "o.weight", (rows, width), "output_init_std"))
+        if settings["out_bias"]:
+            specs.append(vector(settings, "o.bias", rows, "zeros"))
+    return tuple(specs)
+
+
+def attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
+    settings = call.settings
+    heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
+    rows, length, _ = inputs[0].shape
+    counts = {"q": heads, "k": kv_heads, "v": kv_heads}
+    q, k, v = (
+        _project(lib, tensor, weights, name, counts[name], settings).transpose(1, 2)
+        for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
+    )
+    causal, mask = flag(settings, "causal"), None
+    if settings["window"] is not None:
+        causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal).to(q.device)
+    mixed = lib.functional.scaled_dot_product_attention(
+        q, k, v, attn_mask=mask, is_causal=causal, scale=number(settings, "scale"), enable_gqa=kv_heads != heads
+    )
+    output = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
+    if flag(settings, "output_projection"):
+        output = lib.linear(output, weights, "o.weight", "o.bias")
+    return (output,)
+
+
+def attention_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    steps = inputs[0].shape[0]
+    width = integer(settings, "num_heads") * integer(settings, "head_dim")
+    projections = sum(math.prod(p.shape) for p in attention_parameters(settings) if len(p.shape) == 2)
+    return 2 * steps * projections + _scores(settings, steps, width)
+
+
+def attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    """Returns the bytes saved for backward: q, k, v before and after norm and RoPE, the heads' output, and the softmax's log-sum-exp. With
+    a window, which fused kernels do not support, the scores are saved too."""
+    heads, steps = integer(settings, "num_heads"), inputs[0].shape[0]
+    width = (2 * heads + 2 * integer(settings, "num_kv_heads")) * integer(settings, "head_dim")
+    copies = 1 + (settings["position_encoding"] == "rope") + (settings["qk_norm"] == "rms")
+    scores = steps * heads if settings["window"] is not None else heads
+    return steps * (copies * width + scores) * DTYPE_BYTES[inputs[0].dtype]
+
+
+def attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    """Returns the bytes kept for deferred weight gradients: the projections' inputs and output gradients."""
+    matrices = [p.shape for p in attention_parameters(settings) if len(p.shape) == 2]
+    read = integer(settings, "input_dim") + (matrices[-1][1] if settings["output_projection"] else 0)
+    return inputs[0].shape[0] * (read + sum(rows for rows, _ in matrices)) * DTYPE_BYTES[inputs[0].dtype]
+
+
+def head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
+    rows, columns = integer(settings, "head_dim"), integer(settings, "input_dim")
+    specs: list[ParameterSpec] = []
+    for name in "qkv":
+        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
+        if settings["bias"]:
+            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
+    return tuple(specs)
+
+
+def head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
+    q, k, v = (
+        _project(lib, tensor, weights, name, 1, call.settings).transpose(1, 2)
+        for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
+    )
+    mixed = lib.functional.scaled_dot_product_attention(q, k, v, is_causal=flag(call.settings, "causal"))
+    return (mixed.squeeze(1),)
+
+
+def head_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    steps, head = inputs[0].shape[0], integer(settings, "head_dim")
+    return 6 * inputs[0].elements * head + _scores(settings, steps, head)
+
+
+def head_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    copies = 2 if settings["position_encoding"] == "rope" else 1
+    per_position = copies * 3 * integer(settings, "head_dim") + 1
+    return inputs[0].shape[0] * per_position * DTYPE_BYTES[inputs[0].dtype]
+
+
+def head_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    width = integer(settings, "input_dim") + 3 * integer(settings, "head_dim")
+    return inputs[0].shape[0] * width * DTYPE_BYTES[inputs[0].dtype]
