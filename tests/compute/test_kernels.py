@@ -169,7 +169,7 @@ def test_a_row_is_computed_from_that_row_alone(name: str) -> None:
 # --- torch.nn's values -------------------------------------------------------------------------------------
 
 
-def _attention(case: Case, x: Tensor, w: dict[str, Tensor]) -> Tensor:
+def _attention(case: Case, x: Tensor, w: dict[str, Tensor], shared: Tensor | None = None) -> list[Tensor]:
     """Attention by its formula, with rotary positions written as transformers writes them."""
     s = case.settings
     heads, groups, size = s.get("num_heads", 1), s.get("num_kv_heads", 1), s["head_dim"]
@@ -178,26 +178,33 @@ def _attention(case: Case, x: Tensor, w: dict[str, Tensor]) -> Tensor:
     assert isinstance(size, int)
     rows, length, _ = x.shape
 
-    def part(name: str, count: int) -> Tensor:
+    def linear(name: str) -> Tensor:
         found = x @ w[f"{name}.weight"].T + w.get(f"{name}.bias", torch.zeros((), dtype=x.dtype))
-        found = found.view(rows, length, count, size)
-        if f"{name}_norm.weight" in w:
-            norm = nn.RMSNorm(size, eps=1e-6)
-            found = torch.func.functional_call(norm, {"weight": w[f"{name}_norm.weight"]}, (found,))
-        return found.transpose(1, 2)
+        return found.view(rows, length, -1, size).transpose(1, 2)
 
-    q, k, v = part("q", heads), part("k", groups), part("v", groups)
-    if s["position_encoding"] == "rope":
-        angle = torch.outer(torch.arange(length, dtype=torch.float64), rope_frequencies(s))
-        cos, sin = (
-            turn.to(x.dtype) for turn in (torch.cat([angle, angle], -1).cos(), torch.cat([angle, angle], -1).sin())
-        )
+    def normalised(name: str, found: Tensor) -> Tensor:
+        if f"{name}_norm.weight" not in w:
+            return found
+        return torch.func.functional_call(nn.RMSNorm(size, eps=1e-6), {"weight": w[f"{name}_norm.weight"]}, (found,))
 
-        def rotate_half(t: Tensor) -> Tensor:
-            first, second = t[..., : size // 2], t[..., size // 2 :]
-            return torch.cat([-second, first], dim=-1)
+    def rotated(t: Tensor) -> Tensor:
+        if s["position_encoding"] != "rope":
+            return t
+        width = s.get("rope_dim") or size
+        frequencies = rope_frequencies({**s, "head_dim": width})
+        frequencies[s.get("rope_frequencies") or width :] = 0
+        angle = torch.outer(torch.arange(length, dtype=torch.float64), frequencies).repeat(1, 2)
+        first, second = t[..., :width].chunk(2, dim=-1)
+        turned = t[..., :width] * angle.cos().to(x.dtype) + torch.cat([-second, first], -1) * angle.sin().to(x.dtype)
+        return torch.cat([turned, t[..., width:]], -1)
 
-        q, k = q * cos + rotate_half(q) * sin, k * cos + rotate_half(k) * sin
+    q = rotated(normalised("q", linear("q")[:, -heads:]))
+    if shared is None:
+        k, v = rotated(normalised("k", linear("k"))), linear("k" if s.get("values_from_keys") else "v")
+        v = nn.RMSNorm(size, eps=1e-6, elementwise_affine=False)(v) if s.get("value_norm") else v
+    else:
+        k, v = shared.permute(2, 0, 3, 1, 4)
+    further = [torch.stack([k, v]).permute(1, 3, 0, 2, 4)] if s.get("kv_output") else []
     k, v = (t.repeat_interleave(heads // groups, dim=1) for t in (k, v))
     scores = q @ k.transpose(-1, -2) * score_factor(s)
     if s["causal"]:
@@ -208,10 +215,11 @@ def _attention(case: Case, x: Tensor, w: dict[str, Tensor]) -> Tensor:
         near = torch.ones(length, length, dtype=torch.bool)
         far = ~near.tril(window - 1) | ~near.triu(1 - window)
         scores = scores.masked_fill(far, float("-inf"))
-    mixed = (scores.softmax(-1) @ v).transpose(1, 2).reshape(rows, length, heads * size)
+    gate = linear("q")[:, :heads].sigmoid() if s.get("output_gate") else 1
+    mixed = (scores.softmax(-1) @ v * gate).transpose(1, 2).reshape(rows, length, heads * size)
     if "o.weight" in w:
         mixed = mixed @ w["o.weight"].T + w.get("o.bias", torch.zeros((), dtype=x.dtype))
-    return mixed
+    return [mixed, *further]
 
 
 def _experts(s: Settings, x: Tensor, logits: Tensor, w: dict[str, Tensor]) -> Tensor:
@@ -249,9 +257,12 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
         found: Tensor = torch.func.functional_call(layer, given or weights, (x,))
         return [found]
 
+    def capped(y: Tensor) -> Tensor:
+        return y if s["softcap"] is None else 1.5 * nn.Tanh()(y / 1.5)
+
     match case.type:
         case "linear":
-            return module(nn.Linear(4, 5, bias="bias" in weights))
+            return [capped(*module(nn.Linear(4, 5, bias="bias" in weights)))]
         case "embedder":
             table = module(nn.Embedding(7, 4), weight=weights["weight"])[0]
             if "position.weight" in weights:
@@ -283,12 +294,12 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
             return module(nn.AvgPool2d(2) if s["kernel_size"] == (2, 2) else nn.AvgPool2d((3, 2), (2, 1), (1, 0)))
         case "rmsnorm":
             return module(nn.RMSNorm(4, eps=1e-5))
-        case "attention" | "attention_head":
-            return [_attention(case, x, weights)]
         case "causal_conv":
             return [causal_conv(s, x, weights["weight"])]
         case "gated_delta":
             return [gated_delta(s, *inputs, **weights)]
+        case "attention" | "attention_head" | "shared_attention":
+            return _attention(case, x, weights, *rest)
         case "mask":
             length, value = x.shape[-1], s["mask_val"]
             assert isinstance(value, float)
@@ -310,7 +321,7 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
         case "dropout":
             return module(nn.Dropout(0.4).eval())
         case "scale":
-            return [x * -0.3]
+            return [x * -0.3 * weights.get("weight", 1)]
         case "broadcast":
             return [x, x, x]
         case "stack":
@@ -333,7 +344,7 @@ def _reference(case: Case, inputs: list[Tensor], weights: dict[str, Tensor], tar
             return module(nn.Flatten())
         case "tied_lm_head_ce":
             assert target is not None
-            return [_cost(case, x @ weights["weight"].T, target)]
+            return [_cost(case, capped(x @ weights["weight"].T), target)]
         case "cost":
             assert target is not None
             return [_cost(case, x, target)]
@@ -602,7 +613,7 @@ PUBLISHED: dict[str, dict[str, ConfigValue]] = {
 def test_attention_with_the_parameters_of_published_models(name: str) -> None:
     case = made("attention", {"num_heads": 1, "dim": 8, **PUBLISHED[name]}, (600, 8))
     (x,), weights, _ = case.tensors()
-    torch.testing.assert_close(case.run([x], weights)[0], _attention(case, x, weights))
+    torch.testing.assert_close(case.run([x], weights)[0], _attention(case, x, weights)[0])
 
 
 @pytest.mark.parametrize("precision", ["float32", "float64", "bf16"])

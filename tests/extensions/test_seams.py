@@ -171,5 +171,7 @@ def test_the_probes_that_name_the_portable_class_are_frozen():
 
 def test_each_later_built_in_type_has_a_probe():
     covered = {*RELEASED, "conv1d", "conv2d", "groupnorm", "maxpool2d", "avgpool2d"}
-    without = {kind.name for kind in types.CATALOGUE.values() if not kind.package and kind.probe is None}
+    without = {
+        kind.name for kind in types.CATALOGUE.values() if not kind.package and (kind.probe is None or kind.probe.keys)
+    }
     assert without == covered & set(types.CATALOGUE)

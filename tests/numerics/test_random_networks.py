@@ -34,6 +34,10 @@ def _layer(g: Graph, kind: str, x: Symbol, other: Symbol, flag: bool) -> Symbol:
         case "attention":
             window, norm = (2, "rms") if flag else (None, "none")
             return g.attention(x, num_heads=4, num_kv_heads=2, window=window, qk_norm=norm, qkv_bias=flag)
+        case "shared_attention":
+            options = {"output_gate": flag, "values_from_keys": flag, "value_norm": True, "rope_dim": 2}
+            y, kv = g.attention_with_kv(x, num_heads=2, num_kv_heads=1, **options)
+            return g.shared_attention(y + other, kv, num_heads=2) + g.shared_attention(y, kv, num_heads=1, window=2)
         case "attention_head":
             return g.stack(*(g.attention_head(x, head_dim=DIM // 2, bias=flag) for _ in range(2)))
         case "gated_delta":
@@ -45,7 +49,7 @@ def _layer(g: Graph, kind: str, x: Symbol, other: Symbol, flag: bool) -> Symbol:
             mixed = g.experts(x, g.linear(other, out_dim=4), top_k=2, hidden_dim=3, normalize=flag, expert_scales=flag)
             return g.multiply(mixed, g.linear(x, out_dim=1), broadcast=True)
         case "scale":
-            return g.scale(x, factor=-0.5)
+            return g.scale(x, factor=-0.5, learned=flag)
         case "broadcast":
             first, second, third = g.broadcast(x, 3)
             return g.add(first, third, second) if flag else g.add(third, second)
@@ -90,6 +94,7 @@ OWN_PRECISIONS: tuple[Mapping[str, ConfigValue], ...] = (
 LAYERS = (
     *UNARY,
     "experts",
+    "shared_attention",
     *("linear", "swiglu", "attention", "attention_head", "scale", "broadcast", "add", "multiply", "mask", "slice"),
     *("reshape", "flatten", "groupnorm", "conv1d", "conv2d", "maxpool2d", "avgpool2d", "gated_delta"),
 )

@@ -57,9 +57,17 @@ class TorchLibrary:
         return results
 
     def rotate(
-        self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
+        self,
+        tensor: Tensor,
+        theta: float,
+        scaling: float,
+        rope_type: str = "linear",
+        original_len: int = 0,
+        pairs: int | None = None,
     ) -> Tensor:
-        cos, sin = angles(tensor.shape[1], tensor.shape[3], theta, scaling, rope_type, original_len, tensor.dtype)
+        cos, sin = angles(
+            tensor.shape[1], tensor.shape[3], theta, scaling, rope_type, original_len, tensor.dtype, pairs
+        )
         turned: Tensor = _Rotate.apply(tensor, cos.to(tensor.device), sin.to(tensor.device))  # type: ignore[no-untyped-call]
         return turned
 
@@ -91,9 +99,10 @@ class TorchLibrary:
         z: float,
         ranks: Tensor | None = None,
         gradient: Tensor | None = None,
+        softcap: float = 0.0,
     ) -> Tensor:
         total: Tensor = _HeadCrossEntropy.apply(  # type: ignore[no-untyped-call]
-            x, weight, target, ignored, smoothing, z, ranks, gradient
+            x, weight, target, ignored, smoothing, z, ranks, gradient, softcap
         )
         return total
 
@@ -154,7 +163,14 @@ def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:
 
 @functools.lru_cache(maxsize=32)
 def angles(
-    length: int, size: int, theta: float, scaling: float, rope_type: str, original_len: int, dtype: torch.dtype
+    length: int,
+    size: int,
+    theta: float,
+    scaling: float,
+    rope_type: str,
+    original_len: int,
+    dtype: torch.dtype,
+    pairs: int | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Returns RoPE's cos and sin tables [T, 1, size / 2], computed in float64 and rounded once."""
     powers = torch.arange(0, size, 2, dtype=torch.float64) / size
@@ -165,6 +181,8 @@ def angles(
     else:
         fast = _fast(frequencies, size, theta, rope_type, original_len)
         frequencies = frequencies * (fast + (1.0 - fast) / scaling)
+    if pairs is not None:
+        frequencies[pairs:] = 0.0
     phases = torch.outer(positions, frequencies).unsqueeze(1)
     return phases.cos().to(dtype), phases.sin().to(dtype)
 
@@ -211,6 +229,11 @@ def _rotated(tensor: Tensor, cos: Tensor, sin: Tensor, direction: float) -> Tens
 # --- fused output head and cross entropy -------------------------------------------------------------------
 
 
+def _logits(x: Tensor, weight: Tensor, softcap: float) -> Tensor:
+    logits = functional.linear(x, weight)
+    return logits.div_(softcap).tanh_().mul_(softcap) if softcap else logits
+
+
 class _HeadCrossEntropy(torch.autograd.Function):
     """Cross entropy of ``x @ weight.T``, computed for a chunk of positions at a time: for a large vocabulary, all logits do not
     fit into memory.
@@ -230,6 +253,7 @@ class _HeadCrossEntropy(torch.autograd.Function):
         z: float,
         ranks: Tensor | None,
         gradient: Tensor | None,
+        softcap: float,
     ) -> Tensor:
         chunk = max(1, HEAD_CHUNK // weight.shape[0])
         counts = target != ignored
@@ -240,10 +264,12 @@ class _HeadCrossEntropy(torch.autograd.Function):
         needs_x, needs_weight, *_ = ctx.needs_input_grad
         ctx.gradients = None
         if gradient is not None and (needs_x or needs_weight):
-            ctx.gradients = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, gradient, needs_weight)
+            ctx.gradients = _HeadGradients(
+                x, weight, classes, counts, smoothing, z, chunk, softcap, gradient, needs_weight
+            )
         for first in range(0, x.shape[0], chunk):
             rows = slice(first, first + chunk)
-            logits = functional.linear(x[rows], weight)
+            logits = _logits(x[rows], weight, softcap)
             if ranks is not None:
                 ranks[rows] = _ranks(logits, target[rows], ignored)
             lse = torch.logsumexp(logits, dim=-1, out=sums[rows])
@@ -256,21 +282,21 @@ class _HeadCrossEntropy(torch.autograd.Function):
             if ctx.gradients is not None:
                 ctx.gradients.add(rows, logits, lse)
         ctx.save_for_backward(x, weight, classes, counts, sums)
-        ctx.settings = smoothing, z, chunk
+        ctx.settings = smoothing, z, chunk, softcap
         return total
 
     @staticmethod
     def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor | None, ...]:
         x, weight, classes, counts, sums = ctx.saved_tensors
-        smoothing, z, chunk = ctx.settings
+        *_, chunk, softcap = ctx.settings
         # Without another reference, autograd takes the gradients over instead of copying them.
         saved, ctx.gradients = ctx.gradients, None
         if saved is None or not torch.equal(saved.gradient, grads[0]):
-            saved = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, grads[0], ctx.needs_input_grad[1])
+            saved = _HeadGradients(x, weight, classes, counts, *ctx.settings, grads[0], ctx.needs_input_grad[1])
             for first in range(0, x.shape[0], chunk):
                 rows = slice(first, first + chunk)
-                saved.add(rows, functional.linear(x[rows], weight), sums[rows])
-        return saved.x, saved.weight, None, None, None, None, None, None
+                saved.add(rows, _logits(x[rows], weight, softcap), sums[rows])
+        return saved.x, saved.weight, *[None] * 7
 
 
 class _HeadGradients:
@@ -285,6 +311,7 @@ class _HeadGradients:
         smoothing: float,
         z: float,
         chunk: int,
+        softcap: float,
         gradient: Tensor,
         needs_weight: bool,
     ) -> None:
@@ -292,13 +319,14 @@ class _HeadGradients:
         self.gradient = gradient
         self.x = torch.empty_like(x)
         self.weight = torch.zeros_like(weight) if needs_weight else None
-        self._given = x, weight, classes, smoothing, z
+        self._given = x, weight, classes, smoothing, z, softcap
         self._factors = (gradient * counts).unsqueeze(1)
         self._picked = x.new_full((chunk, 1), smoothing - 1.0)
 
     def add(self, rows: slice, logits: Tensor, lse: Tensor) -> None:
         """Adds the gradients of the positions ``rows``. Overwrites their ``logits``; ``lse`` is their log-sum-exp."""
-        x, weight, classes, smoothing, z = self._given
+        x, weight, classes, smoothing, z, softcap = self._given
+        of_cap = (logits / softcap).square_().neg_().add_(1.0) if softcap else None
         lse = lse.unsqueeze(1)
         slope = logits.sub_(lse).exp_()
         if z:
@@ -307,6 +335,8 @@ class _HeadGradients:
         if smoothing:
             slope -= smoothing / weight.shape[0]
         slope *= self._factors[rows]
+        if of_cap is not None:
+            slope *= of_cap
         torch.mm(slope, weight, out=self.x[rows])
         if self.weight is not None:
             self.weight.addmm_(slope.t(), x[rows])

@@ -123,7 +123,8 @@ class SegmentProgram:
         for vnode in segment.vnodes:
             info = network.vnodes[vnode]
             kind, dtype = CATALOGUE[info.node.type], DTYPES[compute_dtype(info.settings)]
-            require_probe(kind)
+            if kind.probe is not None and kind.probe.covers(info.settings):
+                require_probe(kind)
             sources = []
             for slot, edge in enumerate(info.in_edges):
                 if edge is None:

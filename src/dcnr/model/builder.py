@@ -172,6 +172,10 @@ class Graph:
         """Add a node that copies ``x`` to ``num_outputs`` outputs. Any tensor may also be used several times without it."""
         return self._add(CATALOGUE["broadcast"], (x,), id, {"num_outputs": num_outputs, **config})
 
+    def attention_with_kv(self, x: Symbol, id: str | None = None, **config: ConfigValue) -> tuple[Symbol, ...]:
+        """Add an ``attention`` with ``kv_output``. Returns its output, and its keys and values for ``shared_attention``."""
+        return self._add(CATALOGUE["attention"], (x,), id, {**config, "kv_output": True})
+
     def cost(
         self,
         kind: str,

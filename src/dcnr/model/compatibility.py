@@ -18,7 +18,7 @@ from typing import Any, Final
 from dcnr.model.catalogue.lora import ADAPTER
 from dcnr.model.graph import ConfigValue, json_bytes
 from dcnr.model.network import Network
-from dcnr.model.node_type import Key, NodeType
+from dcnr.model.node_type import Key, NodeType, Settings
 from dcnr.model.released import RELEASED, RELEASED_TYPES
 from dcnr.model.types import CATALOGUE, COMMON_KEYS
 
@@ -58,9 +58,11 @@ def _capabilities(kind: NodeType) -> set[str]:
     return {*_arithmetic(kind), *_key_capabilities(kind.name, own_keys)}
 
 
-def _arithmetic(kind: NodeType) -> set[str]:
-    """Returns the capabilities that identify a node type's bits: its revision, and the digest of its portable probe if it has one."""
-    probe = () if kind.probe is None else (f"{kind.name} probe {kind.probe.digest}",)
+def _arithmetic(kind: NodeType, config: Settings | None = None) -> set[str]:
+    """Returns the capabilities that identify the bits of a node type, or of a node with ``config``: the revision and the portable probe."""
+    probe = []
+    if kind.probe is not None and (config is None or kind.probe.covers(config)):
+        probe.append(f"{kind.name} probe {kind.probe.digest}")
     return {_type_capability(kind.name, kind.revision, kind.package), *probe}
 
 
@@ -79,7 +81,7 @@ def needed(networks: Iterable[Network]) -> frozenset[str]:
         needs.add(_key_capability("*", "param_precision", definition.param_precision or definition.precision))
         for node in definition.nodes:
             kind = CATALOGUE[node.type]
-            needs |= _arithmetic(kind)
+            needs |= _arithmetic(kind, node.config)
             common = {key.name: key for key in COMMON_KEYS}
             own = {} if kind.package else {key.name: key for key in kind.keys}
             for name, value in node.config.items():

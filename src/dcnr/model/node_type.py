@@ -178,11 +178,18 @@ class Library(Protocol):
         ...
 
     def rotate(
-        self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
+        self,
+        tensor: Tensor,
+        theta: float,
+        scaling: float,
+        rope_type: str = "linear",
+        original_len: int = 0,
+        pairs: int | None = None,
     ) -> Tensor:
         """Apply rotary position embeddings (RoPE; Su et al., 2021) to [rows, T, heads, size].
 
         ``linear`` divides all positions by ``scaling``; ``llama3`` and ``yarn`` only scale frequencies that are low for ``original_len``.
+        Only the first ``pairs`` rotate; ``None`` = all.
         """
         ...
 
@@ -209,11 +216,12 @@ class Library(Protocol):
         z: float,
         ranks: Tensor | None = None,
         gradient: Tensor | None = None,
+        softcap: float = 0.0,
     ) -> Tensor:
         """Returns the summed cross entropy of ``x @ weight.T`` over valid targets, in chunks, without holding all logits at once.
 
         The targets' :meth:`ranks` are written to ``ranks``, if given. With ``gradient``, that which the sum will get, the logits are
-        computed once instead of twice, with the same bits.
+        computed once instead of twice, with the same bits. A ``softcap`` c above 0 turns each logit y into c * tanh(y / c).
         """
         ...
 
@@ -242,6 +250,11 @@ class Probe:
     example: Example
     """A sample node with odd sizes, large enough for the library's vectorized and scalar code."""
     digest: str
+    keys: tuple[str, ...] = ()
+    """For a type that the frozen probes cover: the later config keys for which it needs this one."""
+
+    def covers(self, settings: Settings) -> bool:
+        return not self.keys or any(settings.get(key) for key in self.keys)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -422,6 +435,11 @@ def base_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
     return (BASE_KERNELS,)
 
 
+def kernels_with(*keys: str) -> Callable[[Settings, Inputs], tuple[str, ...]]:
+    """Returns the ``kernel_families`` of a type of the base family, whose nodes belong to a later family if they use one of ``keys``."""
+    return lambda settings, _inputs: () if any(settings[key] for key in keys) else (BASE_KERNELS,)
+
+
 # --- parameters --------------------------------------------------------------------------------------------
 
 
@@ -506,6 +524,13 @@ ROPE_THETA: Final = Key(
     name="rope_theta", kind="float", default=10000.0, least=1.0, about="Base of the rotation angles."
 )
 BIAS: Final = Key(name="bias", kind="bool", default=True, about="Whether a bias is added.")
+SOFTCAP: Final = Key(
+    name="softcap",
+    kind="float",
+    none=True,
+    least=1e-6,
+    about="Soft-capping: each product y becomes `softcap` * tanh(y / `softcap`).",
+)
 EPS: Final = Key(
     name="eps", kind="float", default=1e-5, least=0.0, about="Added under the root to prevent a division by 0."
 )

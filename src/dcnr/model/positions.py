@@ -49,7 +49,7 @@ def _for_rows(info: VNodeInfo, context: int) -> Node:
     node, window = info.node, info.settings.get("window")
     if _ignores_positions(info) and info.settings["seq_len"] is not None:
         return replace(node, config={**node.config, "seq_len": context})
-    if node.type == "attention" and isinstance(window, int) and window >= context:
+    if node.type in ("attention", "shared_attention") and isinstance(window, int) and window >= context:
         return replace(node, config={**node.config, "window": None})  # It would only cost time and memory.
     return node
 

@@ -270,7 +270,7 @@ def _tied_head(network: Network) -> _GraphEdit:
         if reading is None or between is None:
             continue
         config: dict[str, ConfigValue] = {
-            key: head.node.config.get(key) for key in ("in_dim", "out_dim", "tie_weight_alias", *_COLOCATION)
+            key: head.node.config.get(key) for key in ("in_dim", "out_dim", "softcap", "tie_weight_alias", *_COLOCATION)
         }
         # Resolved values, not given ones: a default may follow from the precisions of the nodes that are replaced.
         config |= {key: cost.settings[key] for key in _COST_KEYS}

@@ -1,8 +1,9 @@
-"""Node types for attention: attention, attention_head. Their config keys, checks and shapes."""
+"""Node types for attention: attention, shared_attention, attention_head. Their config keys, checks and shapes."""
 
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 from dcnr.model.catalogue import attention_arithmetic as arithmetic
 from dcnr.model.declarations import AdapterPart, LoRASite
@@ -15,6 +16,7 @@ from dcnr.model.node_type import (
     Key,
     Mismatch,
     NodeType,
+    Probe,
     Settings,
     TensorSpec,
     base_kernels,
@@ -23,6 +25,7 @@ from dcnr.model.node_type import (
     expect_last,
     flag,
     integer,
+    kernels_with,
     number,
     text,
 )
@@ -44,11 +47,17 @@ def _projection_targets(site: LoRASite) -> tuple[AdapterPart, ...]:
 
 
 def _attention_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (spec,) = inputs
+    spec, *shared = inputs
     _expect_sequence(settings, spec)
     width = integer(settings, "num_heads") * integer(settings, "head_dim")
     out = integer(settings, "dim") if flag(settings, "output_projection") else width
-    return (TensorSpec(shape=(spec.shape[0], out), dtype=spec.dtype),)
+    kv = replace(spec, shape=(spec.shape[0], 2, integer(settings, "num_kv_heads"), integer(settings, "head_dim")))
+    if shared and shared != [kv]:
+        raise Mismatch(
+            f"found input {shared[0]} at slot 1, expected {kv}, the second output of an attention with kv_output"
+        )
+    output = TensorSpec(shape=(spec.shape[0], out), dtype=spec.dtype)
+    return (output, kv) if settings.get("kv_output") else (output,)
 
 
 def _attention_check(settings: Settings) -> tuple[str, ...]:
@@ -68,9 +77,19 @@ def _attention_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _rotation_check(settings: Settings) -> tuple[str, ...]:
-    head = integer(settings, "head_dim")
-    if settings["position_encoding"] == "rope" and head % 2:
-        return (f"config key 'head_dim': found {head}, expected an even number with position_encoding rope",)
+    if settings["position_encoding"] != "rope":
+        given = (name for name in ("rope_dim", "rope_frequencies") if settings.get(name))
+        return tuple(f"config key {name!r}: found it without position_encoding rope, expected both" for name in given)
+    head, (width, pairs) = integer(settings, "head_dim"), arithmetic.rope_extent(settings)
+    if width % 2:
+        name = "rope_dim" if settings.get("rope_dim") else "head_dim"
+        return (f"config key {name!r}: found {width}, expected an even number with position_encoding rope",)
+    if width > head:
+        return (f"config key 'rope_dim': found {width}, expected at most head_dim {head}",)
+    if pairs > width // 2:
+        return (
+            f"config key 'rope_frequencies': found {pairs}, expected at most the {width // 2} pairs that RoPE covers",
+        )
     return ()
 
 
@@ -98,7 +117,8 @@ def _attention_infer(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] |
     shape = inputs[0].shape
     if len(shape) != 2:
         return {}
-    return {"dim": shape[-1], "input_dim": shape[-1], "seq_len": shape[0]}
+    shared = dict(zip(("num_kv_heads", "head_dim"), inputs[1].shape[2:], strict=False)) if len(inputs) > 1 else {}
+    return {"dim": shape[-1], "input_dim": shape[-1], "seq_len": shape[0], **shared}
 
 
 def _whole_head(settings: Settings) -> ConfigValue:
@@ -143,127 +163,186 @@ _POSITION_ENCODING = Key(
     choices=("rope", "none"),
     about="`rope` rotates queries and keys by their positions (Su et al., 2021).",
 )
+_SWITCHES = {
+    "output_gate": "Whether the heads' outputs are multiplied by sigmoid gates (Qiu et al., 2025). `q.weight` has the rows of all gates first, then those of the queries.",
+    "value_norm": "Whether each head's values are RMS-normalised, without a gain.",
+    "values_from_keys": "Whether the values are the keys before their norm and rotation. There is no `v.weight` then.",
+    "kv_output": "Whether a second output [T, 2, `num_kv_heads`, `head_dim`] has the finished keys and values, for `shared_attention`.",
+}
+_OPTIONS = ("rope_dim", "rope_frequencies", *_SWITCHES)
+"""The keys that neither the base kernel family nor the frozen probes of the portable class cover."""
+_PROBED: dict[str, ConfigValue] = {
+    "num_heads": 3,
+    "num_kv_heads": 1,
+    "head_dim": 35,
+    "dim": 67,
+    "qk_norm": "rms",
+    "rope_dim": 22,
+    "rope_frequencies": 7,
+}
+
+_ATTENTION = NodeType(
+    name="attention",
+    purpose="Multi-head attention with its four projections (Vaswani et al., 2017).",
+    shapes="[T, input_dim] -> [T, dim]",
+    aliases=("multiheadattention",),
+    keys=(
+        dimension("num_heads", "Number of query heads.", required=True),
+        dimension("dim", "Size of the output's last axis.", required=True),
+        dimension(
+            "num_kv_heads",
+            "Number of heads for keys and values, a divisor of `num_heads` (grouped-query attention, Ainslie et al., 2023).",
+            derive=copy_of("num_heads"),
+            derived="`num_heads`",
+        ),
+        dimension(
+            "head_dim", "Size of a head.", required=True, derive=_whole_head, derived="`dim` / `num_heads` if whole"
+        ),
+        dimension("input_dim", "Size of the input's last axis.", derive=copy_of("dim"), derived="`dim`"),
+        SEQ_LEN,
+        _CAUSAL,
+        _POSITION_ENCODING,
+        ROPE_THETA,
+        Key(
+            name="rope_scaling",
+            kind="float",
+            none=True,
+            least=1.0,
+            about="RoPE scaling: factor by which sequences may be longer than in pretraining; needs `rope`.",
+        ),
+        Key(
+            name="rope_type",
+            kind="str",
+            default="linear",
+            choices=("linear", "llama3", "yarn"),
+            about="What `rope_scaling` divides: `linear` all positions (Chen et al., 2023), `llama3` and `yarn` (Peng et al., 2023) "
+            "only slow rotations, as in `transformers`.",
+        ),
+        dimension("rope_original_len", "Longest sequence in pretraining, for `llama3` and `yarn`."),
+        dimension(
+            "rope_dim",
+            "Partial RoPE: only a head's first so many features rotate, as in a head of that size. Default: all.",
+        ),
+        dimension(
+            "rope_frequencies",
+            "Proportional RoPE: only the first so many pairs rotate, with their usual frequencies. Default: all.",
+        ),
+        Key(
+            name="output_projection",
+            kind="bool",
+            default=True,
+            about="Whether there is an output projection. Without it, `dim` is `num_heads` * `head_dim`.",
+        ),
+        Key(name="qkv_bias", kind="bool", default=False, about="Whether queries, keys and values have biases."),
+        Key(name="out_bias", kind="bool", default=True, about="Whether the output projection has a bias."),
+        Key(
+            name="output_init_std",
+            kind="float",
+            derive=copy_of("init_std"),
+            least=0.0,
+            derived="`init_std`",
+            about="`init_std` of the output projection, which is often smaller in residual models.",
+        ),
+        Key(
+            name="qk_norm",
+            kind="str",
+            default="none",
+            choices=("none", "rms"),
+            about="Whether each head's queries and keys are normalised before the rotation, with a gain (Henry et al., 2020).",
+        ),
+        Key(
+            name="window",
+            kind="int",
+            none=True,
+            least=1,
+            about="Sliding window: newest positions that a position attends to, itself included (Beltagy et al., 2020); all if absent.",
+        ),
+        Key(
+            name="scale",
+            kind="float",
+            derive=_default_scale,
+            derived="1 / √`head_dim`; with `yarn` times (0.1 ln `rope_scaling` + 1)²",
+            about="Factor of the scores, before the softmax.",
+        ),
+        *(Key(name=name, kind="bool", default=False, about=about) for name, about in _SWITCHES.items()),
+    ),
+    shape=_attention_shape,
+    kernel=arithmetic.attention,
+    examples=(
+        Example(config={"num_heads": 2, "dim": 8}, inputs=((5, 8),)),
+        Example(
+            config={"num_heads": 4, "num_kv_heads": 2, "head_dim": 2, "dim": 6, "input_dim": 3, "qkv_bias": True},
+            inputs=((5, 3),),
+        ),
+        Example(
+            config={
+                "num_heads": 2,
+                "dim": 4,
+                "causal": False,
+                "position_encoding": "none",
+                "output_projection": False,
+            },
+            inputs=((5, 4),),
+        ),
+        Example(
+            config={"num_heads": 2, "dim": 8, "qk_norm": "rms", "window": 2, "rope_scaling": 4.0}, inputs=((5, 8),)
+        ),
+        Example(config={"num_heads": 1, "dim": 4, "window": 2, "causal": False}, inputs=((5, 4),)),
+        Example(
+            config={"num_heads": 1, "dim": 8, "rope_scaling": 8.0, "rope_type": "llama3", "rope_original_len": 64},
+            inputs=((5, 8),),
+        ),
+        Example(
+            config={"num_heads": 1, "dim": 8, "rope_scaling": 4.0, "rope_type": "yarn", "rope_original_len": 512},
+            inputs=((5, 8),),
+        ),
+        Example(config={"num_heads": 2, "dim": 8, "scale": 0.2}, inputs=((5, 8),)),
+        Example(config={"num_heads": 2, "dim": 12, "rope_dim": 4, "output_gate": True}, inputs=((5, 12),)),
+        Example(
+            config={"num_heads": 2, "dim": 8, "rope_frequencies": 1, **dict.fromkeys(_SWITCHES, True)}, inputs=((5, 8),)
+        ),
+    ),
+    check=_attention_check,
+    parameters=arithmetic.attention_parameters,
+    orthogonalised=True,
+    flops=arithmetic.attention_flops,
+    kept=arithmetic.attention_kept,
+    factors=arithmetic.attention_factors,
+    infer=_attention_infer,
+    kernel_families=kernels_with(*_OPTIONS),
+    outputs=lambda settings: 2 if settings["kv_output"] else 1,
+    probe=Probe(
+        keys=_OPTIONS,
+        example=Example(config=_PROBED | dict.fromkeys(_SWITCHES, True), inputs=((37, 67),)),
+        digest="6f199af82fdd",
+    ),
+    matrices=_PROJECTIONS,
+    state=arithmetic.kv_cache,
+    lora_targets=_projection_targets,
+)
 
 TYPES = (
-    NodeType(
-        name="attention",
-        purpose="Multi-head attention with its four projections (Vaswani et al., 2017).",
-        shapes="[T, input_dim] -> [T, dim]",
-        aliases=("multiheadattention",),
-        keys=(
-            dimension("num_heads", "Number of query heads.", required=True),
-            dimension("dim", "Size of the output's last axis.", required=True),
-            dimension(
-                "num_kv_heads",
-                "Number of heads for keys and values, a divisor of `num_heads` (grouped-query attention, Ainslie et al., 2023).",
-                derive=copy_of("num_heads"),
-                derived="`num_heads`",
-            ),
-            dimension(
-                "head_dim", "Size of a head.", required=True, derive=_whole_head, derived="`dim` / `num_heads` if whole"
-            ),
-            dimension("input_dim", "Size of the input's last axis.", derive=copy_of("dim"), derived="`dim`"),
-            SEQ_LEN,
-            _CAUSAL,
-            _POSITION_ENCODING,
-            ROPE_THETA,
-            Key(
-                name="rope_scaling",
-                kind="float",
-                none=True,
-                least=1.0,
-                about="RoPE scaling: factor by which sequences may be longer than in pretraining; needs `rope`.",
-            ),
-            Key(
-                name="rope_type",
-                kind="str",
-                default="linear",
-                choices=("linear", "llama3", "yarn"),
-                about="What `rope_scaling` divides: `linear` all positions (Chen et al., 2023), `llama3` and `yarn` (Peng et al., 2023) "
-                "only slow rotations, as in `transformers`.",
-            ),
-            dimension("rope_original_len", "Longest sequence in pretraining, for `llama3` and `yarn`."),
-            Key(
-                name="output_projection",
-                kind="bool",
-                default=True,
-                about="Whether there is an output projection. Without it, `dim` is `num_heads` * `head_dim`.",
-            ),
-            Key(name="qkv_bias", kind="bool", default=False, about="Whether queries, keys and values have biases."),
-            Key(name="out_bias", kind="bool", default=True, about="Whether the output projection has a bias."),
-            Key(
-                name="output_init_std",
-                kind="float",
-                derive=copy_of("init_std"),
-                least=0.0,
-                derived="`init_std`",
-                about="`init_std` of the output projection, which is often smaller in residual models.",
-            ),
-            Key(
-                name="qk_norm",
-                kind="str",
-                default="none",
-                choices=("none", "rms"),
-                about="Whether each head's queries and keys are normalised before the rotation, with a gain (Henry et al., 2020).",
-            ),
-            Key(
-                name="window",
-                kind="int",
-                none=True,
-                least=1,
-                about="Sliding window: newest positions that a position attends to, itself included (Beltagy et al., 2020); all if absent.",
-            ),
-            Key(
-                name="scale",
-                kind="float",
-                derive=_default_scale,
-                derived="1 / √`head_dim`; with `yarn` times (0.1 ln `rope_scaling` + 1)²",
-                about="Factor of the scores, before the softmax.",
-            ),
-        ),
-        shape=_attention_shape,
-        kernel=arithmetic.attention,
+    _ATTENTION,
+    replace(
+        _ATTENTION,
+        name="shared_attention",
+        purpose="Attention to the keys and values of an earlier `attention` with `kv_output` (cross-layer attention, Brandon et al., 2024).",
+        shapes="[T, input_dim], [T, 2, num_kv_heads, head_dim] -> [T, dim]",
+        aliases=(),
+        keys=tuple(key for key in _ATTENTION.keys if key.name not in ("value_norm", "values_from_keys", "kv_output")),
+        inputs=2,
+        outputs=lambda _settings: 1,
         examples=(
-            Example(config={"num_heads": 2, "dim": 8}, inputs=((5, 8),)),
             Example(
-                config={"num_heads": 4, "num_kv_heads": 2, "head_dim": 2, "dim": 6, "input_dim": 3, "qkv_bias": True},
-                inputs=((5, 3),),
+                config={"num_heads": 2, "num_kv_heads": 1, "dim": 8, "qk_norm": "rms", "window": 3},
+                inputs=((5, 8), (5, 2, 1, 4)),
             ),
-            Example(
-                config={
-                    "num_heads": 2,
-                    "dim": 4,
-                    "causal": False,
-                    "position_encoding": "none",
-                    "output_projection": False,
-                },
-                inputs=((5, 4),),
-            ),
-            Example(
-                config={"num_heads": 2, "dim": 8, "qk_norm": "rms", "window": 2, "rope_scaling": 4.0}, inputs=((5, 8),)
-            ),
-            Example(config={"num_heads": 1, "dim": 4, "window": 2, "causal": False}, inputs=((5, 4),)),
-            Example(
-                config={"num_heads": 1, "dim": 8, "rope_scaling": 8.0, "rope_type": "llama3", "rope_original_len": 64},
-                inputs=((5, 8),),
-            ),
-            Example(
-                config={"num_heads": 1, "dim": 8, "rope_scaling": 4.0, "rope_type": "yarn", "rope_original_len": 512},
-                inputs=((5, 8),),
-            ),
-            Example(config={"num_heads": 2, "dim": 8, "scale": 0.2}, inputs=((5, 8),)),
         ),
-        check=_attention_check,
-        parameters=arithmetic.attention_parameters,
-        orthogonalised=True,
-        flops=arithmetic.attention_flops,
-        kept=arithmetic.attention_kept,
-        factors=arithmetic.attention_factors,
-        infer=_attention_infer,
-        kernel_families=base_kernels,
-        matrices=_PROJECTIONS,
-        state=arithmetic.kv_cache,
-        lora_targets=_projection_targets,
+        kernel_families=lambda _settings, _inputs: (),
+        probe=Probe(
+            example=Example(config=_PROBED | {"output_gate": True}, inputs=((37, 67), (37, 2, 1, 35))),
+            digest="2fa86bcbe72e",
+        ),
     ),
     NodeType(
         name="attention_head",

@@ -34,20 +34,34 @@ def _scores(settings: Settings, steps: int, width: int) -> int:
     return 4 * steps * steps * width // (2 if skipped else 1)
 
 
-def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
-    """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
-    size = integer(settings, "head_dim")
+def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, settings: Settings) -> Tensor:
+    """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim]."""
     made = lib.linear(tensor, weights, f"{name}.weight", f"{name}.bias")
-    part = made.view(*tensor.shape[:2], heads, size)
-    gain = weights.get(f"{name}_norm.weight")
-    if gain is not None:
+    return made.view(*tensor.shape[:2], -1, integer(settings, "head_dim"))
+
+
+def _encode(lib: Library, part: Tensor, weights: Weights, name: str, settings: Settings) -> Tensor:
+    """Applies the norm and RoPE to the projected ``q``, ``k`` or ``v``."""
+    size, gain = part.shape[-1], weights.get(f"{name}_norm.weight")
+    if gain is not None or (name == "v" and settings.get("value_norm")):
         part = lib.functional.rms_norm(part, (size,), gain, QK_EPS)
-    if name != "v" and text(settings, "position_encoding") == "rope":
-        part = lib.rotate(part, number(settings, "rope_theta"), *_rope_scaling(settings))
-    return part
+    if name == "v" or text(settings, "position_encoding") != "rope":
+        return part
+    width, pairs = rope_extent(settings)
+    rope = number(settings, "rope_theta"), *rope_scaling(settings), pairs
+    if width == size:
+        return lib.rotate(part, *rope)
+    rotated, rest = part.split((width, size - width), dim=-1)
+    return lib.torch.cat((lib.rotate(rotated, *rope), rest), dim=-1)
 
 
-def _rope_scaling(settings: Settings) -> tuple[float, str, int]:
+def rope_extent(settings: Settings) -> tuple[int, int]:
+    """Returns the number of a head's features that RoPE covers, and how many of their pairs rotate."""
+    width = integer(settings, "rope_dim" if settings.get("rope_dim") else "head_dim")
+    return width, integer(settings, "rope_frequencies") if settings.get("rope_frequencies") else width // 2
+
+
+def rope_scaling(settings: Settings) -> tuple[float, str, int]:
     """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
     if settings.get("rope_scaling") is None:
         return 1.0, "linear", 0
@@ -72,16 +86,22 @@ def kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
     )
 
 
+def projections(settings: Settings) -> str:
+    """Returns which of ``q``, ``k`` and ``v`` a node projects its input to. ``shared_attention`` has no keys about values."""
+    return "q" if "values_from_keys" not in settings else "qk" if settings["values_from_keys"] else "qkv"
+
+
 def attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     columns, head = integer(settings, "input_dim"), integer(settings, "head_dim")
     width, kv_width = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
     specs: list[ParameterSpec] = []
-    for name, rows in (("q", width), ("k", kv_width), ("v", kv_width)):
+    for name in projections(settings):
+        rows = kv_width if name != "q" else 2 * width if settings["output_gate"] else width
         specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
         if settings["qkv_bias"]:
             specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
     if settings["qk_norm"] == "rms":
-        specs.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in "qk")
+        specs.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in projections(settings)[:2])
     if settings["output_projection"]:
         rows = integer(settings, "dim")
         specs.append(matrix(settings, "o.weight", (rows, width), "output_init_std"))
@@ -91,14 +111,23 @@ def attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
 
 
 def attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    settings = call.settings
+    """The forward function of ``attention`` and ``shared_attention``."""
+    settings, names = call.settings, projections(call.settings)
     heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
     rows, length, _ = inputs[0].shape
-    counts = {"q": heads, "k": kv_heads, "v": kv_heads}
-    q, k, v = (
-        _project(lib, tensor, weights, name, counts[name], settings).transpose(1, 2)
-        for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
-    )
+    copies = zip(names, lib.fan_out(inputs[0], len(names)), strict=True)
+    parts = {name: _project(lib, tensor, weights, name, settings) for name, tensor in copies}
+    gate = None
+    if settings["output_gate"]:
+        gate, parts["q"] = parts["q"].chunk(2, dim=2)
+    if settings.get("values_from_keys"):
+        parts["k"], parts["v"] = lib.fan_out(parts["k"], 2)
+    q, *kv = (_encode(lib, part, weights, name, settings) for name, part in parts.items())
+    further = []
+    if settings.get("kv_output"):
+        own, *further = lib.fan_out(lib.torch.stack(kv, dim=2), 2)
+        kv = own.unbind(2)
+    q, k, v = (part.transpose(1, 2) for part in (q, *(kv or inputs[1].unbind(2))))
     causal, mask = flag(settings, "causal"), None
     if settings["window"] is not None:
         causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal).to(q.device)
@@ -106,26 +135,30 @@ def attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Te
         q, k, v, attn_mask=mask, is_causal=causal, scale=number(settings, "scale"), enable_gqa=kv_heads != heads
     )
     output = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
+    if gate is not None:
+        output = output * lib.torch.sigmoid(gate).flatten(2)
     if flag(settings, "output_projection"):
         output = lib.linear(output, weights, "o.weight", "o.bias")
-    return (output,)
+    return (output, *further)
 
 
 def attention_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     steps = inputs[0].shape[0]
     width = integer(settings, "num_heads") * integer(settings, "head_dim")
-    projections = sum(math.prod(p.shape) for p in attention_parameters(settings) if len(p.shape) == 2)
-    return 2 * steps * projections + _scores(settings, steps, width)
+    elements = sum(math.prod(p.shape) for p in attention_parameters(settings) if len(p.shape) == 2)
+    return 2 * steps * elements + _scores(settings, steps, width)
 
 
 def attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     """Returns the bytes saved for backward: q, k, v before and after norm and RoPE, the heads' output, and the softmax's log-sum-exp. With
     a window, which fused kernels do not support, the scores are saved too."""
     heads, steps = integer(settings, "num_heads"), inputs[0].shape[0]
-    width = (2 * heads + 2 * integer(settings, "num_kv_heads")) * integer(settings, "head_dim")
+    size, kv_heads = integer(settings, "head_dim"), 0 if len(inputs) > 1 else integer(settings, "num_kv_heads")
+    width = (2 * heads + 2 * kv_heads) * size
+    gated = 3 * heads * size if settings["output_gate"] else 0  # The gates, their sigmoid, and the product.
     copies = 1 + (settings["position_encoding"] == "rope") + (settings["qk_norm"] == "rms")
     scores = steps * heads if settings["window"] is not None else heads
-    return steps * (copies * width + scores) * DTYPE_BYTES[inputs[0].dtype]
+    return steps * (copies * width + gated + scores) * DTYPE_BYTES[inputs[0].dtype]
 
 
 def attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
@@ -147,7 +180,7 @@ def head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
 
 def head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
     q, k, v = (
-        _project(lib, tensor, weights, name, 1, call.settings).transpose(1, 2)
+        _encode(lib, _project(lib, tensor, weights, name, call.settings), weights, name, call.settings).transpose(1, 2)
         for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
     )
     mixed = lib.functional.scaled_dot_product_attention(q, k, v, is_causal=flag(call.settings, "causal"))

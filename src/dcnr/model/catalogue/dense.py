@@ -8,6 +8,7 @@ from dcnr.model.node_type import (
     BIAS,
     ROPE_THETA,
     SEQ_LEN,
+    SOFTCAP,
     Call,
     Example,
     Inputs,
@@ -16,6 +17,7 @@ from dcnr.model.node_type import (
     Mismatch,
     NodeType,
     ParameterSpec,
+    Probe,
     Settings,
     Tensors,
     TensorSpec,
@@ -27,6 +29,7 @@ from dcnr.model.node_type import (
     dimension,
     expect_last,
     integer,
+    kernels_with,
     matrix,
     products,
     text,
@@ -45,8 +48,9 @@ def _linear_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     return (weight, vector(settings, "bias", rows, "zeros")) if settings["bias"] else (weight,)
 
 
-def _linear(lib: Library, inputs: Tensors, weights: Weights, _: Call) -> Tensors:
-    return (lib.linear(inputs[0], weights, "weight", "bias"),)
+def _linear(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
+    y, cap = lib.linear(inputs[0], weights, "weight", "bias"), call.settings["softcap"]
+    return (y if cap is None else lib.torch.tanh(y / cap) * cap,)
 
 
 def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | None) -> Settings:
@@ -123,20 +127,28 @@ TYPES = (
             dimension("in_dim", "Size of the input's last axis.", required=True),
             dimension("out_dim", "Size of the output's last axis.", required=True),
             BIAS,
+            SOFTCAP,
         ),
         shape=_linear_shape,
         kernel=_linear,
         examples=(
             Example(config={"in_dim": 4, "out_dim": 5}),
             Example(config={"in_dim": 4, "out_dim": 5, "bias": False}),
+            Example(config={"in_dim": 4, "out_dim": 5, "softcap": 1.5}),
         ),
         parameters=_linear_parameters,
         tensor="weight",
         orthogonalised=True,
         by_position=along_last,
         flops=products,
+        kept=lambda settings, _inputs, outputs: outputs[0].bytes if settings["softcap"] else 0,
         infer=_linear_infer,
-        kernel_families=base_kernels,
+        kernel_families=kernels_with("softcap"),
+        probe=Probe(
+            keys=("softcap",),
+            example=Example(config={"in_dim": 67, "out_dim": 131, "softcap": 7.0}, inputs=((13, 67),)),
+            digest="8f31a5873107",
+        ),
         matrices=(("weight",),),
         lora_targets=_linear_targets,
     ),

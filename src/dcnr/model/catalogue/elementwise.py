@@ -13,6 +13,7 @@ from dcnr.model.node_type import (
     Library,
     Mismatch,
     NodeType,
+    Probe,
     Settings,
     Tensor,
     Tensors,
@@ -25,10 +26,12 @@ from dcnr.model.node_type import (
     flag,
     integer,
     kept_copies,
+    kernels_with,
     number,
     per_element,
     same_shape,
     text,
+    vector,
 )
 
 
@@ -58,6 +61,11 @@ def _dropout(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
     if not call.training or rate == 0.0:
         return (inputs[0],)
     return (inputs[0] * lib.dropout_mask(call, inputs[0], rate),)
+
+
+def _scale(_: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
+    factor = number(call.settings, "factor")
+    return (inputs[0] * (weights["weight"][0] * factor if weights else factor),)
 
 
 def _mask_shape(settings: Settings, inputs: Inputs) -> Inputs:
@@ -185,15 +193,34 @@ TYPES = (
     ),
     NodeType(
         name="scale",
-        purpose="Multiplies its input by a constant.",
+        purpose="Multiplies its input by a constant, and optionally by a learned number.",
         shapes=_SAME,
-        keys=(Key(name="factor", kind="float", required=True, about="The constant."),),
+        keys=(
+            Key(
+                name="factor",
+                kind="float",
+                required=True,
+                derive=lambda settings: 1.0 if settings["learned"] else None,
+                derived="1 with `learned`",
+                about="The constant.",
+            ),
+            Key(
+                name="learned",
+                kind="bool",
+                default=False,
+                about="Whether the parameter `weight` [1] is a further factor.",
+            ),
+        ),
         shape=same_shape,
-        kernel=lambda _lib, inputs, _weights, call: (inputs[0] * number(call.settings, "factor"),),
+        kernel=_scale,
         by_position=always,
-        examples=(Example(config={"factor": -0.3}),),
+        examples=(Example(config={"factor": -0.3}), Example(config={"factor": -0.3, "learned": True})),
+        parameters=lambda settings: (vector(settings, "weight", 1, "ones"),) if settings["learned"] else (),
         flops=per_element(1),
-        kernel_families=base_kernels,
+        kernel_families=kernels_with("learned"),
+        probe=Probe(
+            keys=("learned",), example=Example(config={"learned": True}, inputs=((13, 67),)), digest="bffa49ec30aa"
+        ),
     ),
     NodeType(
         name="mask",

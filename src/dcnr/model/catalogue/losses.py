@@ -7,6 +7,7 @@ from dcnr.model.node_type import (
     DTYPE_BYTES,
     DTYPE_OF,
     HEAD_CHUNK,
+    SOFTCAP,
     Call,
     Example,
     Inputs,
@@ -15,6 +16,7 @@ from dcnr.model.node_type import (
     Mismatch,
     NodeType,
     ParameterSpec,
+    Probe,
     Settings,
     Tensor,
     Tensors,
@@ -153,6 +155,7 @@ def _head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensor
         z=number(settings, "z_loss"),
         ranks=ranks,
         gradient=gradient,
+        softcap=number(settings, "softcap") if settings["softcap"] else 0.0,
     )
     mean = total / valid
     return (mean,) if ranks is None else (mean, ranks)
@@ -241,6 +244,7 @@ TYPES = (
             _COST_PRECISION,
             _LABEL_SMOOTHING,
             _Z_LOSS,
+            SOFTCAP,
         ),
         shape=_head_shape,
         kernel=_head,
@@ -249,6 +253,7 @@ TYPES = (
             Example(
                 config={"in_dim": 4, "out_dim": 7, "tie_weight_alias": "head", "label_smoothing": 0.1, "z_loss": 0.01}
             ),
+            Example(config={"in_dim": 4, "out_dim": 7, "tie_weight_alias": "head", "softcap": 1.5, "z_loss": 0.01}),
         ),
         check=_head_check,
         parameters=_head_parameters,
@@ -259,6 +264,13 @@ TYPES = (
         flops=_head_flops,
         factors=zero,
         working=_head_working,
+        probe=Probe(
+            keys=("softcap",),
+            example=Example(
+                config={"in_dim": 67, "out_dim": 131, "tie_weight_alias": "head", "softcap": 7.0}, inputs=((13, 67),)
+            ),
+            digest="39f883ecc182",
+        ),
         # The log-sums of the exponentials, the classes, and which of them count.
         kept=lambda _settings, inputs, _outputs: (
             positions(inputs) * (DTYPE_BYTES[inputs[0].dtype] + DTYPE_BYTES["int64"] + 1)
