@@ -22,7 +22,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.node_type import TensorSpec
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, published
-from dcnr.model.types import BUILT_IN, CATALOGUE
+from dcnr.model.types import BUILT_IN, CATALOGUE, normalise_config
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from tests.inference.texts import module_of, text_of, weights_of
 
@@ -160,7 +160,10 @@ def test_a_node_type_without_a_kernel_runs_in_torch_between_the_kernels(monkeypa
 def test_the_table_of_types_with_a_kernel_is_complete():
     floats = (TensorSpec(shape=(3, 4), dtype="float32"),)
     assert {*layers.kernel_family("base").layers, *layers.VIEWS} == {
-        kind.name for kind in BUILT_IN if "base" in kind.kernel_families({}, floats)
+        kind.name
+        for kind in BUILT_IN
+        if kind.kernel_families(normalise_config(kind, kind.examples[0].config, "float32").settings, floats)[:1]
+        == ("base",)
     }
 
 

@@ -143,10 +143,14 @@ def kernel(
 
     def declare(body: Callable[..., None]) -> Kernel:
         assert list(signature) == list(inspect.signature(body).parameters)[2:]
-        parameters = {name: _parsed(text) for name, text in signature.items()}
-        return Kernel(body, parameters, tuple(units.split()), cost, requires)
+        return Kernel(body, parameters(**signature), tuple(units.split()), cost, requires)
 
     return declare
+
+
+def parameters(**signature: str) -> dict[str, _Parameter]:
+    """Parses the types of a kernel's parameters, as :func:`kernel` takes them."""
+    return {name: _parsed(text) for name, text in signature.items()}
 
 
 def _parsed(text: str) -> _Parameter:

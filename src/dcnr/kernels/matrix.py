@@ -116,14 +116,32 @@ class Matrix(ABC):
 
     def multiply(self, calls: Calls, x: NDArray, bias: NDArray, y: NDArray) -> None:
         """Appends ``y = x @ weights.T + bias``. ``bias``: [panels, PANEL]."""
-        prepared = calls.temporary("prepared", len(x), self.groups, GROUP, dtype=self.format.activation_dtype)
-        affine = calls.temporary("affine", len(x), 2)
-        calls.call(linear.quantize, x=x, columns=self.columns, y=prepared, affine=affine)
-        calls.call(self.MATMUL, x=prepared, affine=affine, **self.arrays, bias=bias, y=y)
+        calls.call(self.kernel, **self.prepare(calls, x), **self.arrays, bias=bias, y=y)
 
     def multiply_backward(self, calls: Calls, dy: NDArray, dx: NDArray) -> None:
         """Appends ``dx = dy @ weights``."""
-        calls.call(self.MATMUL_BACKWARD, **quantized_gradient(calls, dy), **self.arrays, columns=self.columns, dx=dx)
+        kernel, arguments = self.backward_kernel()
+        calls.call(kernel, **quantized_gradient(calls, dy), **arguments, dx=dx)
+
+    @property
+    def kernel(self) -> Kernel:
+        """The kernel of the forward product, whose units are its ``panels``."""
+        return self.MATMUL
+
+    def prepare(self, calls: Calls, x: NDArray) -> dict[str, NDArray]:
+        """Appends the quantization of the input ``x``, and returns its results as arguments of :attr:`kernel`."""
+        prepared = calls.temporary("prepared", len(x), self.groups, GROUP, dtype=self.format.activation_dtype)
+        affine = calls.temporary("affine", len(x), 2)
+        calls.call(linear.quantize, x=x, columns=self.columns, y=prepared, affine=affine)
+        return {"x": prepared, "affine": affine}
+
+    def prepares_like(self, other: Matrix) -> bool:
+        """Whether this matrix can use the input that ``other`` has prepared."""
+        return (type(self), self.format) == (type(other), other.format) and np.array_equal(self.columns, other.columns)
+
+    def backward_kernel(self) -> tuple[Kernel, dict[str, NDArray | float]]:
+        """Returns the kernel of the backward product, and its arguments besides the gradients."""
+        return self.MATMUL_BACKWARD, {**self.arrays, "columns": self.columns}
 
     @abstractmethod
     def allocate_arrays(self, allocate: Allocate) -> dict[str, NDArray]:

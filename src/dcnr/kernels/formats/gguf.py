@@ -9,7 +9,7 @@ from typing import Final
 import numpy as np
 
 from dcnr.kernels import block_linear, gguf_backward
-from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.binding import Kernel, NDArray, blocks
 from dcnr.kernels.block_layout import ROWS, pack_blocks, unpack_rows
 from dcnr.kernels.block_linear import SPAN, SUMS
 from dcnr.kernels.formats.grouped import GroupedMatrix
@@ -21,7 +21,6 @@ from dcnr.kernels.matrix import (
     Parameter,
     Typed,
     check_finite,
-    quantized_gradient,
     stored_rows,
     tensor_type,
 )
@@ -66,16 +65,19 @@ class BlockMatrix(Matrix):
         rows[:, : self.width] = weights_of(fields, self._kind).reshape(len(indexes), -1)
         return rows
 
-    def multiply(self, calls: Calls, x: NDArray, bias: NDArray, y: NDArray) -> None:
+    @property
+    def kernel(self) -> Kernel:
+        return block_linear.matmul(self._kind)
+
+    def prepare(self, calls: Calls, x: NDArray) -> dict[str, NDArray]:
         shape = blocks(self.width, SPAN), len(x)
         rounded = calls.temporary("spans", *shape, SPAN, dtype=np.int16)
         prepared = {"sums": calls.temporary("span sums", *shape, SUMS), "scales": calls.temporary("row scales", len(x))}
         calls.call(block_linear.quantize, x=x, y=rounded, **prepared)
-        calls.call(block_linear.matmul(self._kind), x=rounded, **prepared, **self.arrays, bias=bias, y=y)
+        return {"x": rounded, **prepared}
 
-    def multiply_backward(self, calls: Calls, dy: NDArray, dx: NDArray) -> None:
-        kernel, gradient = gguf_backward.block_matmul(self._kind), quantized_gradient(calls, dy)
-        calls.call(kernel, **gradient, **self.arrays, groups=self.groups, columns=self.columns, dx=dx)
+    def backward_kernel(self) -> tuple[Kernel, dict[str, NDArray | float]]:
+        return gguf_backward.block_matmul(self._kind), {**self.arrays, "groups": self.groups, "columns": self.columns}
 
 
 class FloatMatrix(GroupedMatrix):
