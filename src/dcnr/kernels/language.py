@@ -331,7 +331,7 @@ def repeat(condition: Callable[[], Value]) -> Iterator[None]:
         yield
 
 
-def loop(first: Index, end: Index, step: int = 1) -> Iterator[Value]:
+def loop(first: Index, end: Index, step: Index = 1) -> Iterator[Value]:
     """The ``range`` of the machine code: the body of ``for index in loop(..)`` is traced once."""
     index = Variable(_index(first))
     with repeat(lambda: index.get() < end):

@@ -61,6 +61,11 @@ def _expect_sequences(settings: Settings, inputs: Inputs, widths: dict[str, int]
             raise Mismatch(f"found input {spec} at slot {slot}, expected [{length}, {width}] ({name})")
 
 
+def _state(*heads: int, rows: int, columns: int) -> tuple[StateSpec, ...]:
+    """Declares a matrix for each sequence and head, in panels of its columns."""
+    return (StateSpec(per="sequence", shape=(*heads, -(-columns // PANEL), rows, PANEL)),)
+
+
 # --- causal_conv -------------------------------------------------------------------------------------------
 
 
@@ -193,9 +198,8 @@ def _delta_working(settings: Settings, inputs: Inputs, rows: int) -> int:
 
 
 def _delta_state(settings: Settings) -> tuple[StateSpec, ...]:
-    """Declares a matrix [key_dim, value_dim] for each value head, in panels of its columns."""
     sizes = DeltaSizes.of(settings)
-    return (StateSpec(per="sequence", shape=(sizes.value_heads, -(-sizes.value_dim // PANEL), sizes.key_dim, PANEL)),)
+    return _state(sizes.value_heads, rows=sizes.key_dim, columns=sizes.value_dim)
 
 
 def _delta_example(length: int, *sizes: int) -> Example:
@@ -237,7 +241,7 @@ TYPES = (
         working=lambda _settings, inputs, rows: 6 * rows * inputs[0].elements * _wide_bytes(inputs),
         infer=infer_dim,
         kernel_families=_delta_kernels,
-        state=lambda settings: (StateSpec(per="sequence", shape=_conv_parameters(settings)[0].shape[::-1]),),
+        state=lambda settings: _state(rows=integer(settings, "kernel_size"), columns=integer(settings, "dim")),
         probe=Probe(
             example=Example(config={"dim": 67, "kernel_size": 4, "activation": "silu"}, inputs=((13, 67),)),
             digest="fce370f640d9",
