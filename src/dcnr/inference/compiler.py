@@ -193,3 +193,5 @@ class KernelFamily:
     """Adds VNodes that run every kernel of the family to the known-answer model, whose embeddings [tokens, 70] they get."""
     known_answer: str = ""
     """Digest of the known-answer test with float32 weights. The base family has one in each weight format instead."""
+    training_answer: str = ""
+    """For a further family in ``WITH_BACKWARD``, the digest of its known-answer test of LoRA (:mod:`dcnr.qlora.known_answer`)."""

@@ -19,7 +19,7 @@ from dcnr.kernels.target import INSTALL, NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.declarations import BASE_KERNELS
-from dcnr.model.kv_cache_support import kernel_families
+from dcnr.model.kv_cache_support import further_families
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.protocol.inference import Sampling
@@ -51,7 +51,7 @@ def backend_for(network: Network, backend: Backend) -> Backend:
     """Returns ``backend`` if a model's further kernel families and tensor types compute their known answers too, or else the fallback."""
     if backend.target is not None and (reason := why_wrong(network.tensor_types, backend.target, training=False)):
         return Backend(target=None, threads=backend.threads, fallback=reason)
-    for name in _further_families(network):
+    for name in further_families(served_vnodes(network, None)):
         backend = _tested(backend, name, _EXACT)
     return backend
 
@@ -61,15 +61,10 @@ def serving_class(network: Network, precision: str, backend: Backend, numeric_cl
 
     ``numeric_class``: that of the process's torch, if a VNode runs there, whose bits depend on the CPU.
     """
-    facts = [_expected(name, precision) for name in (BASE_KERNELS, *_further_families(network))]
+    facts = [_expected(name, precision) for name in (BASE_KERNELS, *further_families(served_vnodes(network, None)))]
     if numeric_class:
         facts += str(backend.target is None), numeric_class
     return facts[0] if len(facts) == 1 else hashlib.sha256(" ".join(facts).encode()).hexdigest()[:12]
-
-
-def _further_families(network: Network) -> list[str]:
-    """The names of the kernel families that a model in its serving form uses besides the base family."""
-    return sorted({name for info in served_vnodes(network, None) for name in kernel_families(info)} - {BASE_KERNELS})
 
 
 def _expected(family: str, precision: str) -> str:

@@ -16,7 +16,9 @@ from itertools import combinations
 from typing import Any, Final
 
 from dcnr.model.catalogue.lora import ADAPTER
+from dcnr.model.declarations import BASE_KERNELS, WITH_BACKWARD
 from dcnr.model.graph import ConfigValue, json_bytes
+from dcnr.model.kv_cache_support import further_families
 from dcnr.model.network import Network
 from dcnr.model.node_type import Key, NodeType, Settings
 from dcnr.model.released import RELEASED, RELEASED_TYPES
@@ -66,17 +68,25 @@ def _arithmetic(kind: NodeType, config: Settings | None = None) -> set[str]:
     return {_type_capability(kind.name, kind.revision, kind.package), *probe}
 
 
+def _training_capability(family: str) -> str:
+    return f"backward kernels of {family}"
+
+
 def offered() -> tuple[str, ...]:
     """Returns the node types, with revisions, and the config keys that this process supports, as the strings that a PNode announces."""
     common = _key_capabilities("*", ((key.name, key.choices) for key in COMMON_KEYS))
     own = (item for kind in (*CATALOGUE.values(), ADAPTER) for item in _capabilities(kind))
-    return tuple(sorted({*common, *own} - _RELEASED_KEYS))
+    trained = map(_training_capability, WITH_BACKWARD - {BASE_KERNELS})
+    return tuple(sorted({*common, *own, *trained} - _RELEASED_KEYS))
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:
     """Returns the node types, with this process's revisions, and the config keys that a PNode must support to run these models."""
     needs: set[str] = set()
-    for definition in (network.definition for network in networks):
+    for network in networks:
+        definition = network.definition
+        if network.int8_base:
+            needs.update(map(_training_capability, further_families(network.vnodes.values())))
         needs.add(_key_capability("*", "precision", definition.precision))
         needs.add(_key_capability("*", "param_precision", definition.param_precision or definition.precision))
         for node in definition.nodes:

@@ -69,11 +69,10 @@ def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[i
 
 
 def _activation_bytes(info: VNodeInfo) -> int:
-    """Returns the bytes per example of a VNode's outputs and, for attention, of its queries, keys, values and heads' outputs."""
-    if CATALOGUE[info.node.type].views:
-        return 0
-    size_bytes = sum(spec.bytes for spec in info.outputs)
-    widths = {spec.name: spec.shape[0] for spec in info.parameters}
-    if "q.weight" in widths:  # The heads' outputs are as wide as the queries.
-        size_bytes += 4 * info.inputs[0].shape[0] * (2 * widths["q.weight"] + widths["k.weight"] + widths["v.weight"])
-    return size_bytes
+    """Returns the bytes per example of a VNode's outputs, and of what its layer saves for the backward pass."""
+    kind = CATALOGUE[info.node.type]
+    return (
+        0
+        if kind.views
+        else sum(spec.bytes for spec in info.outputs) + kind.saved(info.settings, info.inputs, info.outputs)
+    )

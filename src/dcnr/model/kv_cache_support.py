@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import groupby
 
 from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
-from dcnr.model.declarations import StateSpec
+from dcnr.model.declarations import BASE_KERNELS, StateSpec
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, WEIGHT_FORMATS
@@ -48,6 +48,11 @@ def kernel_families(info: VNodeInfo) -> tuple[str, ...]:
     """The families of native kernels that serve a VNode; none = it runs in torch."""
     kind = CATALOGUE[info.node.type]
     return () if kind.package else kind.kernel_families(info.settings, info.inputs)
+
+
+def further_families(infos: Iterable[VNodeInfo]) -> list[str]:
+    """The names of the kernel families that VNodes use besides the base family, sorted."""
+    return sorted({name for info in infos for name in kernel_families(info)} - {BASE_KERNELS})
 
 
 def matrices_of(info: VNodeInfo) -> tuple[tuple[str, ...], ...]:

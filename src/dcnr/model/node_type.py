@@ -280,6 +280,7 @@ class NodeType:
     - ``kernel_families``: the families of native kernels that serve a node, first the one with its layer; none = it runs in torch.
     - ``matrices``: the matrices that are served in the weight format, each as the parameters whose rows it has. All others are float32.
     - ``state``: what the native kernels keep between decoding steps. ``lora_targets``: the matrices that LoRA can adapt.
+    - ``saved``: bytes per example that the native layer needs for its backward pass, besides its inputs and outputs.
     - ``probe``: needed by every type that the frozen probes of the portable class do not cover.
     """
 
@@ -315,6 +316,7 @@ class NodeType:
     matrices: tuple[tuple[str, ...], ...] = ()
     state: Callable[[Settings], tuple[StateSpec, ...]] = lambda _settings: ()
     lora_targets: Callable[[LoRASite], tuple[AdapterPart, ...]] = lambda _site: ()
+    saved: Count = zero
     probe: Probe | None = None
 
     @property

@@ -36,11 +36,13 @@ class _Packed:
 class KernelEngine:
     """Packs frozen weights and makes programs, which share one workspace."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._workspace = Workspace(backend)
+    def __init__(self, backend: Backend, check: Callable[[Network], None] = lambda network: None) -> None:
+        """``check`` raises :class:`ComputeError` for a model that this machine must not compute."""
+        self._workspace, self._check = Workspace(backend), check
         self._mapped: WeakValueDictionary[Hashable, _Packed] = WeakValueDictionary()
 
     def program(self, network: Network, segment: Segment) -> _Program:
+        self._check(network)
         return _Program(network, segment, self._workspace)
 
     def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> _Packed:

@@ -1,4 +1,7 @@
-"""The known-answer test of LoRA on an int8 base, whose digest is the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
+"""The known-answer test of LoRA on an int8 base, whose digest is the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`.
+
+That test has the base kernel family. Each further family has a digest of its own, which concerns only the models that use it.
+"""
 
 from __future__ import annotations
 
@@ -34,15 +37,20 @@ _RECIPES: Final = (
     replace(_FIRST, optimizer=SGD(lr=0.1, momentum=0.9, weight_decay=0.1)),
     replace(_FIRST, optimizer=Muon(lr=0.01, weight_decay=0.1)),
 )
+_EXACT: Final = replace(_FIRST, optimizer=SGD(lr=0.1, momentum=0.9))
+"""The recipe for further kernel families. Its momentum keeps every bit of the gradients."""
 
 
-def known_answer(engine: Engine) -> str:
-    """Trains a small fixed model for two steps with each optimizer, and returns the sha256 of the losses and the adapters' states."""
+def known_answer(engine: Engine, family: str = BASE_KERNELS) -> str:
+    """Trains a small fixed model with a kernel family's layers for two steps, and returns the sha256 of the losses and the adapters' states.
+
+    The test of the base family covers every optimizer.
+    """
     graph = Graph("known answer")
     x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
-    logits = graph.linear(
-        graph.dropout(kernel_family(BASE_KERNELS).test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY
-    )
+    if family != BASE_KERNELS:
+        x = graph.linear(x, out_dim=_DIM)  # Its adapter needs the input gradients of all later layers.
+    logits = graph.linear(graph.dropout(kernel_family(family).test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY)
     graph.cost("ce_logits", logits, target="targets")
     network = rewritten(analyse(graph.definition()), _FIRST.rewrites)
     base = {
@@ -52,7 +60,7 @@ def known_answer(engine: Engine) -> str:
     tokens = np.arange(2 * _CONTEXT, dtype=np.int64).reshape(2, -1) ** 2 % _VOCABULARY
     columns = {"tokens": tokens, "targets": np.where(tokens % 5, tokens * 7 % _VOCABULARY, IGNORED_TARGET)}
     valid, digest = [int(np.count_nonzero(tokens % 5))], hashlib.sha256()
-    for recipe in _RECIPES:
+    for recipe in _RECIPES if family == BASE_KERNELS else (_EXACT,):
         whole = WholeModel(network, recipe, engines=lambda: engine)
         adapters = {vnode: load_state(network, recipe, vnode, None, whole.engines, begin=True) for vnode in whole.owned}
         for step in (1, 2):

@@ -318,6 +318,7 @@ _ATTENTION = NodeType(
     ),
     matrices=_PROJECTIONS,
     state=arithmetic.kv_cache,
+    saved=arithmetic.attention_saved,
     lora_targets=_projection_targets,
 )
 
@@ -377,6 +378,7 @@ TYPES = (
         kernel_families=base_kernels,
         matrices=_PROJECTIONS,
         state=arithmetic.kv_cache,
+        saved=arithmetic.attention_saved,
         lora_targets=_projection_targets,
     ),
 )

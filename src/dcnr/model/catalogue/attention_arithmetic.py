@@ -161,6 +161,14 @@ def attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     return steps * (copies * width + gated + scores) * DTYPE_BYTES[inputs[0].dtype]
 
 
+def attention_saved(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    """Returns the bytes that the native layer saves: the projections, the heads' outputs, and what gates and normalized values add."""
+    heads, kv_heads = (integer(settings, key) if key in settings else 1 for key in ("num_heads", "num_kv_heads"))
+    of_heads = 5 if settings.get("output_gate") else 2
+    of_kv_heads = 0 if len(inputs) > 1 else 3 if settings.get("value_norm") else 2
+    return 4 * inputs[0].shape[0] * (of_heads * heads + of_kv_heads * kv_heads) * integer(settings, "head_dim")
+
+
 def attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     """Returns the bytes kept for deferred weight gradients: the projections' inputs and output gradients."""
     matrices = [p.shape for p in attention_parameters(settings) if len(p.shape) == 2]
