@@ -54,9 +54,11 @@ def logits_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
 
 def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
     """Returns the bytes of the buffers that all kernel groups use in turn: the activations of the largest, the int16 copy of its widest
-    tensor, and in training their gradients."""
+    tensor, and in training their gradients; and each node type's temporaries."""
     largest = max((sum(sizes) + max(sizes) // 2 for sizes in _activations(network, vnodes)), default=0)
-    return rows * (1 + training) * largest
+    infos = (network.vnodes[vnode] for vnode in vnodes)
+    scratch = {CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos}
+    return rows * ((1 + training) * largest + sum(scratch))
 
 
 def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[int]]:

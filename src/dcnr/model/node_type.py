@@ -281,6 +281,7 @@ class NodeType:
     - ``matrices``: the matrices that are served in the weight format, each as the parameters whose rows it has. All others are float32.
     - ``state``: what the native kernels keep between decoding steps. ``lora_targets``: the matrices that LoRA can adapt.
     - ``saved``: bytes per example that the native layer needs for its backward pass, besides its inputs and outputs.
+      ``scratch``: those of its large temporaries in training, which all nodes of the type share.
     - ``probe``: needed by every type that the frozen probes of the portable class do not cover.
     """
 
@@ -317,6 +318,7 @@ class NodeType:
     state: Callable[[Settings], tuple[StateSpec, ...]] = lambda _settings: ()
     lora_targets: Callable[[LoRASite], tuple[AdapterPart, ...]] = lambda _site: ()
     saved: Count = zero
+    scratch: Count = zero
     probe: Probe | None = None
 
     @property

@@ -115,5 +115,8 @@ def _test_layers(graph: Graph, x: Symbol) -> Symbol:
 
 
 FAMILY: Final = KernelFamily(
-    layers={"experts": _experts, "multiply": _scale_rows}, test_layers=_test_layers, known_answer="5a9e6b42f95d"
+    layers={"experts": _experts, "multiply": _scale_rows},
+    test_layers=_test_layers,
+    known_answer="5a9e6b42f95d",
+    training_answer="54dff5c5d7b3",
 )

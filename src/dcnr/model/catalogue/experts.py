@@ -110,6 +110,16 @@ def _kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     return positions(inputs) * (floats * DTYPE_BYTES[inputs[0].dtype] + 3 * top_k * DTYPE_BYTES["int64"])
 
 
+def _saved(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    top_k, hidden, count = (integer(settings, key) for key in ("top_k", "hidden_dim", "num_experts"))
+    return 4 * positions(inputs) * (top_k * (2 * hidden + 5) + count)
+
+
+def _scratch(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    top_k, dim, hidden = (integer(settings, key) for key in ("top_k", "dim", "hidden_dim"))
+    return positions(inputs) * top_k * (10 * dim + 12 * hidden)
+
+
 def _kernel_families(settings: Settings, _: Inputs) -> tuple[str, ...]:
     """The native kernels need each expert's rows to be whole panels of a packed matrix."""
     whole = not any(integer(settings, key) % PANEL for key in ("dim", "hidden_dim"))
@@ -183,6 +193,8 @@ TYPES = (
         by_position=along_last,
         flops=_flops,
         kept=_kept,
+        saved=_saved,
+        scratch=_scratch,
         factors=lambda _settings, _inputs, _outputs: 0,
         infer=_infer,
         kernel_families=_kernel_families,
