@@ -283,5 +283,5 @@ def backward_keys(
                 later, written = select(_begins(locations[row], 1), 0.0, of_decay.get()), dot(key, g_u)
                 of_decay.set(later + (dot(query, s_dy) - written - dot(key, s_dv)))
                 beta, overlap, slope = (gates[row, index].load(head) for index in (_BETA, _OVERLAP, _SLOPE))
-                da[row].store(head, of_decay.get() * slope)
+                da[row].store(head, _flushed(of_decay.get() * slope, _FLOOR))
                 db[row].store(head, (written + overlap * own) * (1.0 - beta))

@@ -12,7 +12,8 @@ BASE_KERNELS: Final = "base"
 """The kernel family that every served model uses. Its known answers are frozen, so a new kernel belongs to another family."""
 EXPERT_KERNELS: Final = "experts"
 """The kernel family of mixtures of experts."""
-WITH_BACKWARD: Final = frozenset({BASE_KERNELS, "delta", EXPERT_KERNELS})
+DELTA_KERNELS: Final = "delta"
+WITH_BACKWARD: Final = frozenset({BASE_KERNELS, DELTA_KERNELS, EXPERT_KERNELS})
 """The kernel families whose layers have a backward pass, so that LoRA can train on their quantized weights."""
 
 

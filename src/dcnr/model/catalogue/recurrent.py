@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dcnr.model.declarations import StateSpec
+from dcnr.model.declarations import DELTA_KERNELS, StateSpec
 from dcnr.model.node_type import (
     DTYPE_BYTES,
     Call,
@@ -208,7 +208,7 @@ def _delta_example(length: int, *sizes: int) -> Example:
 
 
 def _delta_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
-    return ("delta",)
+    return (DELTA_KERNELS,)
 
 
 TYPES = (
