@@ -55,7 +55,7 @@ LoraAlphaOption = Annotated[
 ]
 LoraTargetsOption = Annotated[
     str,
-    typer.Option("--lora-targets", metavar="NAME,...", help="Some of q,k,v,o,up,gate,down. Default: all."),
+    typer.Option("--lora-targets", metavar="NAME,...", help="Such as q,k,v,o,up,gate,down (the default)."),
 ]
 BasePrecisionOption = Annotated[
     str | None,

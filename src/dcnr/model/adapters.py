@@ -34,7 +34,7 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
         config = {**node.config, "trainable": False} if info.parameters else dict(node.config)
         possible = () if node.id in heads else _targets(network, info)
         present.update(part.target for part in possible)
-        if chosen := [part for part in possible if not lora.targets or part.target in lora.targets]:
+        if chosen := [part for part in possible if lora.adapts(part.target)]:
             id = VNodeId(f"{node.id}{SUFFIX}")
             adapters[node.id] = Adapter(vnode=id, scale=lora.scale, parts=tuple(chosen))
             group = {"colocate_group": required_group(info.settings) or id, "colocate_policy": "required"}
@@ -85,9 +85,11 @@ def _targets(network: Network, info: VNodeInfo) -> tuple[AdapterPart, ...]:
     kind, edges = CATALOGUE[info.node.type], network.definition.edges
     if kind.package:
         return ()
+    readers = {(network.vnodes[edges[at].target].node.type, edges[at].target_slot) for at in info.out_edges[0]}
     site = LoRASite(
         id=info.node.id,
         shapes={spec.name: spec.shape for spec in info.parameters if len(spec.shape) == 2},
-        readers=frozenset(network.vnodes[edges[edge].target].node.type for edge in info.out_edges[0]),
+        readers=frozenset(reader for reader, _ in readers),
+        routes=("experts", 1) in readers,
     )
     return kind.lora_targets(site)

@@ -40,6 +40,8 @@ class LoRASite:
     """Shapes of the VNode's own two-dimensional parameters, by name."""
     readers: frozenset[str]
     """Node types of the VNodes that read its first output."""
+    routes: bool = False
+    """Whether that output is the router logits of an ``experts`` VNode."""
 
 
 @dataclass(frozen=True, slots=True)

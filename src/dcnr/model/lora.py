@@ -8,14 +8,22 @@ from dataclasses import dataclass
 
 from dcnr.errors import UsageError
 
-TARGETS = ("q", "k", "v", "o", "up", "gate", "down")
-"""The matrices of a transformer block that can get an adapter."""
+_TRANSFORMER = ("q", "k", "v", "o", "up", "gate", "down")
+_LINEAR_ATTENTION = ("qkv", "z", "out")
+"""The projections of linear attention. Choosing all of a transformer block includes them, as both have one stored name."""
+TARGETS = (*_TRANSFORMER, *_LINEAR_ATTENTION, "decay", "beta", "shared_gate", "per_layer")
+"""The matrices that can get an adapter. The last four, which compute gates and per-layer embeddings, only get one if they are named."""
 _PEFT_TARGETS = {
-    **{f"{name}_proj": (name,) for name in TARGETS},
+    **{f"{name}_proj": (name,) for name in (*_TRANSFORMER, "out")},
+    "in_proj_qkv": ("qkv",),
+    "in_proj_z": ("z",),
+    "in_proj_a": ("decay",),
+    "in_proj_b": ("beta",),
+    "shared_expert_gate": ("shared_gate",),
     "c_attn": ("q", "k", "v"),
     "c_proj": ("o", "down"),
     "c_fc": ("up",),
-    "all-linear": TARGETS,
+    "all-linear": _TRANSFORMER,
 }
 """The targets that peft's names of modules stand for."""
 RANK_MOST = 1024
@@ -33,8 +41,8 @@ INT8_BASE = "int8_base"
 class LoRA:
     """Fine-tuning with low-rank adapters: the model's weights are frozen, and each target matrix W acts as W + alpha / rank * B @ A.
 
-    ``alpha`` defaults to twice the rank. ``targets``: some of q, k, v, o, up, gate and down, or peft's names such as ``q_proj``, as a list
-    or separated by commas; by default all linear layers but the output head. ``base_precision``: ``int8`` trains on the quantized weights
+    ``alpha`` defaults to twice the rank. ``targets``: some of :data:`TARGETS`, or peft's names such as ``q_proj``, as a list or
+    separated by commas; by default attention and dense feed-forward layers. ``base_precision``: ``int8`` trains on the quantized weights
     that serve, with equal bits on every CPU; ``float32`` on the original ones; by default the client chooses. Raises
     :class:`~dcnr.errors.UsageError` for other values.
     """
@@ -42,7 +50,7 @@ class LoRA:
     rank: int
     alpha: float
     targets: tuple[str, ...]
-    """The adapted matrices in the order of :data:`TARGETS`; empty = all that the model has."""
+    """The adapted matrices in the order of :data:`TARGETS`; empty = the default ones that the model has."""
     base_precision: str | None
     """One of :data:`BASE_PRECISIONS`; ``None`` = it was not chosen, which in a recipe means ``float32``. It is no property of a release."""
 
@@ -74,6 +82,11 @@ class LoRA:
     def __str__(self) -> str:
         return f"rank {self.rank}, alpha {self.alpha:g}, on {', '.join(self.targets) or 'all linear layers'}"
 
+    def adapts(self, target: str) -> bool:
+        """Whether the matrices with this target name get adapters."""
+        chosen = {*(self.targets or _TRANSFORMER)}
+        return target in chosen or (target in _LINEAR_ATTENTION and chosen.issuperset(_TRANSFORMER))
+
     def on_base(self, base_precision: str | None) -> LoRA:
         """Returns the same adapters with another ``base_precision``."""
         return LoRA(self.rank, self.alpha, self.targets, base_precision)
@@ -103,7 +116,9 @@ def _targets(given: str | Sequence[str]) -> tuple[str, ...]:
                 argument="lora_targets",
             )
         chosen.update(_PEFT_TARGETS.get(word, (word,)))
-    return () if len(chosen) == len(TARGETS) else tuple(name for name in TARGETS if name in chosen)
+    if chosen.issuperset(_TRANSFORMER):
+        chosen.difference_update(_LINEAR_ATTENTION)
+    return () if chosen == {*_TRANSFORMER} else tuple(name for name in TARGETS if name in chosen)
 
 
 def check_base(lora: LoRA | None, source: str, model: str) -> None:

@@ -36,6 +36,15 @@ from dcnr.model.node_type import (
     vector,
 )
 
+_BLOCK_TARGETS = {
+    **{f"delta_{name}": name for name in ("qkv", "z", "out")},
+    "delta_a": "decay",
+    "delta_b": "beta",
+    "shared_weight": "shared_gate",
+    **dict.fromkeys(("per_layer_input", "per_layer_gate", "per_layer_out"), "per_layer"),
+}
+"""The LoRA targets of an imported model's further linear layers, by what follows ``block_N_`` in their ids."""
+
 
 def _linear_shape(settings: Settings, inputs: Inputs) -> Inputs:
     expect_last(settings, inputs[0], integer(settings, "in_dim"), "in_dim")
@@ -64,12 +73,16 @@ def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | Non
 def _linear_targets(site: LoRASite) -> tuple[AdapterPart, ...]:
     """Names a linear layer's LoRA target by its id or shape. The halves of a fused up and gate projection count separately, as in peft."""
     rows, columns = site.shapes["weight"]
+    if site.routes:
+        return ()
     if site.readers == {"swiglu"}:
         half = rows // 2
         return AdapterPart("up", "weight", 0, half, columns), AdapterPart("gate", "weight", half, half, columns)
     target = site.id.rpartition("_")[2]
     if target not in ("up", "gate", "down"):
         target = "up" if rows > columns else "down" if rows < columns else "o"
+    if site.id.startswith("block_"):
+        target = _BLOCK_TARGETS.get(site.id.split("_", 2)[-1], target)
     return (AdapterPart(target, "weight", 0, rows, columns),)
 
 
