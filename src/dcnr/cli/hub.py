@@ -191,7 +191,7 @@ def from_hub(
     left = hub.left_bytes(on_hub)
     print_understood(_facts(on_hub, left, definition, net))
     if left:
-        _ask(f"Download {on_hub.name}?", yes)
+        ask(f"Download {on_hub.name}?", yes)
     with progress_bar() as progress:
         folder = hub.download(on_hub, progress)
         pretrained = read_pretrained(folder, context=context, context_most=context_most, origin=on_hub.origin)
@@ -223,7 +223,7 @@ def _from_gguf(
         left = hub.left_bytes(source.on_hub)
         print_understood({"file": str(origin["file"]), **_facts(source.on_hub, left, model.definition, net)})
         if left:
-            _ask(f"Download {source.name}?", yes)
+            ask(f"Download {source.name}?", yes)
     with progress_bar() as progress:
         return net.add_release(model.fetched(progress), name=name, on_progress=progress)
 
@@ -260,7 +260,7 @@ def from_adapter(
     if not isinstance(source, Path):
         read_adapter_config(hub.describe(source) / ADAPTER_CONFIG)  # What is not supported need not be downloaded.
         if left := hub.left_bytes(source):
-            _ask(f"Download the adapter {source.name} ({size(left)}, license: {source.licence or 'not known'})?", yes)
+            ask(f"Download the adapter {source.name} ({size(left)}, license: {source.licence or 'not known'})?", yes)
         with progress_bar() as progress:
             source = hub.download(source, progress)
     adapter = read_adapter(source, origin=origin)
@@ -300,7 +300,7 @@ def _remark(pretrained: Folder) -> None:
         )
 
 
-def _ask(question: str, yes: bool) -> None:
+def ask(question: str, yes: bool) -> None:
     """Asks for confirmation unless ``yes``, and exits if it is declined. Raises :class:`UsageError` without a terminal."""
     if yes:
         return

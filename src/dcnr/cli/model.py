@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli import export, hub, release, suggest
+from dcnr.cli import export, hub, model_check, release, suggest
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
@@ -292,6 +292,7 @@ def _print_keys(keys: Iterable[Key]) -> None:
 app.command("suggest")(suggest.suggest)
 app.command("import-hf")(hub.import_hf)
 app.command("import-gguf")(hub.import_gguf)
+app.command("check")(model_check.check)
 app.command("export-hf")(export.export_hf)
 app.command("export-gguf")(export.export_gguf)
 app.command("export")(export.export)

@@ -1,0 +1,124 @@
+"""``dcnr model check``: compares the import of a pretrained model with ``transformers``, and prints a report to send in."""
+
+from __future__ import annotations
+
+import platform
+from collections.abc import Mapping
+from importlib.metadata import version
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from dcnr.cli.hub import RevisionOption, ask
+from dcnr.cli.options import JsonOption, YesOption
+from dcnr.cli.show.output import EXIT_FAILURE, print_fields, print_json, size
+from dcnr.cli.show.progress import progress_bar
+from dcnr.errors import Unavailable, UsageError
+
+_INSTALL = "pip install --upgrade transformers"
+_PARTS = ("tokenizer", "chat_template", "float32", "int8")
+
+
+def check(
+    source: Annotated[
+        str,
+        typer.Argument(metavar="NAME|DIR", help="A model of the Hugging Face Hub, or a folder with one. No GGUF file."),
+    ],
+    tokens: Annotated[
+        int, typer.Option(min=2, help="Length of the test text. Exceed a sliding window to check it too.")
+    ] = 256,
+    revision: RevisionOption = "",
+    yes: YesOption = False,
+    json: JsonOption = False,
+) -> None:
+    """Compare a model's import with transformers, on this machine.
+
+    Checks the tokenizer, the chat template, the float32 reference and the int8 kernels, one layer at a time, so that the model need not fit
+    in memory. Prints a report without private paths, and exits with 1 if a part deviates.
+    """
+    from dcnr.cli.doctor.numeric import cpu
+    from dcnr.compute.environment import INSTALL_TORCH
+    from dcnr.huggingface import read_pretrained
+    from dcnr.huggingface.fields import CONFIG
+    from dcnr.huggingface.small_files import file_in, read_json
+    from dcnr.model.weight_formats import DEFAULT_FORMAT
+    from dcnr.roles.capabilities import serving_threads
+    from dcnr.roles.serving import chosen_backend
+
+    try:
+        from dcnr.verification.model_check.comparison import compare
+    except ImportError as error:
+        raise Unavailable(
+            f"the check needs torch and transformers ({error.msg}): {INSTALL_TORCH if error.name == 'torch' else _INSTALL}"
+        ) from error
+    folder = _folder(source, revision, yes)
+    model, backend = read_pretrained(folder, context=tokens), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
+    try:
+        with progress_bar(in_bytes=False) as progress:
+            results = compare(folder, model, tokens, backend, progress or (lambda *_: None))
+    except (ValueError, KeyError, ImportError) as error:
+        raise Unavailable(
+            f"transformers {version('transformers')} cannot run this model: {error}. Try {_INSTALL}"
+        ) from error
+    facts = {
+        "model": model.origin.get("hub", "a local folder"),
+        "revision": model.origin.get("revision", "not known"),
+        "family": read_json(file_in(folder, CONFIG))["model_type"],
+        "parameters": model.parameters,
+        "ignored_fields": ", ".join(model.ignored) or "none",
+        "tokens": tokens,
+        "versions": ", ".join(f"{name} {version(name)}" for name in ("dcnr", "transformers", "torch", "tokenizers")),
+        "system": f"{platform.system()}, Python {platform.python_version()}",
+        "cpu": ", ".join(
+            value for key, value in cpu().items() if key in ("architecture", "model name", "instructions")
+        ),
+        "kernels": results["kernels"],
+    }
+    failed = [part for part in _PARTS if results[part] and not results[part]["passed"]]
+    if json:
+        print_json(facts | results | {"passed": not failed})
+    else:
+        verdict = f"FAILED: {', '.join(failed)}" if failed else "passed"
+        print_fields(facts | {part: _summary(results[part]) for part in _PARTS} | {"verdict": verdict})
+    if failed:
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _folder(source: str, revision: str, yes: bool) -> Path:
+    """Returns the folder of a model. That of a hub model is downloaded first, after a confirmation unless ``yes``."""
+    from dcnr.huggingface import hub, read_definition
+    from dcnr.huggingface.adapters import is_adapter
+    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.roles.model_sources import locate, resolved
+
+    found = resolved(locate(source, revision))
+    if isinstance(found, GgufSource) or is_adapter(found):
+        kind = "a GGUF model" if isinstance(found, GgufSource) else "a LoRA adapter"
+        raise UsageError(
+            f"{source} is {kind}, which cannot be checked: name the safetensors model that it was made from"
+        )
+    if isinstance(found, Path):
+        return found
+    read_definition(hub.describe(found))  # What is not supported need not be downloaded.
+    if left := hub.left_bytes(found):
+        ask(f"Download {found.name} ({size(left)}, license: {found.licence or 'not known'})?", yes)
+    with progress_bar() as progress:
+        return hub.download(found, progress)
+
+
+def _summary(result: Mapping[str, Any] | None) -> str:
+    if result is None:
+        return "the model has none"
+    if "samples" in result:
+        return (
+            f"DIFFERENT for the samples {result['different']}"
+            if result["different"]
+            else f"equal for {result['samples']} samples"
+        )
+    errors, first = result["relative_errors"], result["first_deviation"]
+    return (
+        (f"DEVIATES first at {first} by {errors[first]:.2g}" if first else f"within {max(errors.values()):.2g}")
+        + f" (tolerance {result['tolerance']:g}); logits: relative error {errors['logits']:.2g}, largest {result['max_logit_error']:.2g}, "
+        f"KL {result['kl_divergence']:.2g}, top-1 agreement {result['top1_agreement']:.1%}"
+    )

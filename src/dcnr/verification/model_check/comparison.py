@@ -1,0 +1,132 @@
+"""Compares the tokens, chat prompts, hidden states and logits of an imported model with those of ``transformers``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from pydoc_data.topics import topics
+from typing import Any
+
+import torch
+import transformers
+from jinja2 import TemplateError
+from torch import Tensor
+
+from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
+from dcnr.huggingface.importing import Folder
+from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.inference.compiler import Backend
+from dcnr.inference.serving_class import backend_for
+from dcnr.inference.special_tokens import named_tokens
+from dcnr.model.analysis import analyse
+from dcnr.verification.model_check import in_dcnr, in_transformers
+
+_COMPARED = 256
+"""Number of evenly spaced positions whose hidden states and logits are kept."""
+_QUANTILE = 0.9
+"""Share of the positions that must be within the tolerance. Where two experts nearly tie, any rounding changes a token's choice."""
+_TOLERANCES = {"float32": 1e-3, "int8": 0.25}
+"""Largest relative error of hidden states and logits."""
+_PROSE = "".join(topics[name] for name in ("objects", "naming", "exceptions", "types"))
+"""English text that every Python has: a part of its documentation."""
+_TEXTS = (
+    _PROSE,
+    " It's 1234567.89\r\n\n\tif  x:\n",
+    "नमस्ते दुनिया สวัสดีครับ 你好，世界 Привет مرحبا",
+    "Cafe\u0301 café 👩\u200d💻 DON'T",
+)
+_QUESTION = {"role": "user", "content": "What is the weather in Oslo?"}
+_TOOL = {"name": "weather", "description": "Looks it up.", "parameters": {"type": "object", "properties": {}}}
+_CHATS: tuple[dict[str, Any], ...] = (
+    {"messages": [_QUESTION]},
+    {"messages": [{"role": "system", "content": "Be brief."}, _QUESTION], "enable_thinking": False},
+    {"messages": [_QUESTION, {"role": "assistant", "content": "It rains."}, _QUESTION]},
+    {"messages": [_QUESTION], "tools": [{"type": "function", "function": _TOOL}]},
+)
+
+
+def compare(
+    folder: Path, model: Folder, length: int, backend: Backend, progress: Callable[[str, int, int], None]
+) -> dict[str, Any]:
+    """Returns the results for ``tokenizer``, ``chat_template``, ``float32`` and ``int8``, each with the key ``passed``, or ``None`` if the
+    model has no such part. ``length``: the number of tokens that the model computes."""
+    transformers.logging.set_verbosity_error()
+    network, results = analyse(model.definition), dict.fromkeys(("tokenizer", "chat_template"))
+    vocabulary = network.vnodes[network.results[0].node_id].outputs[0].shape[-1]
+    tokens = [position * 7919 % vocabulary for position in range(length)]
+    if model.tokenizer:
+        tokenizer = load_tokenizer(model.tokenizer)
+        results |= _compare_texts(
+            model, tokenizer, transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        )
+        tokens = (tokenizer.encode_prompt(_PROSE, begins=True) * length)[:length]
+    kept = torch.linspace(0, length - 1, min(length, _COMPARED)).round().long()
+    expected = in_transformers.hidden_states(folder, tokens, kept, partial(progress, "transformers"))
+    backend = backend_for(network, backend)
+    for name, compute in (
+        ("float32", partial(in_dcnr.in_torch, network)),
+        ("int8", partial(in_dcnr.on_kernels, network, backend)),
+    ):
+        states = in_dcnr.hidden_states(network, model, tokens, kept, compute)
+        results[name] = _deviation(states, expected, _TOLERANCES[name], partial(progress, name))
+    return results | {"kernels": backend.target.cpu if backend.target else f"none, but torch: {backend.fallback}"}
+
+
+def _deviation(
+    states: Iterable[Tensor], expected: Sequence[Tensor], tolerance: float, progress: Callable[[int, int], None]
+) -> dict[str, Any]:
+    errors: dict[str, float] = {}
+    names = ("embedding", *(f"block {number}" for number in range(len(expected) - 2)), "logits")
+    for name, ours, theirs in zip(names, states, expected, strict=True):
+        # Standard deviations, because a constant that is added to all logits means nothing.
+        relative = (ours - theirs).std(-1) / theirs.std(-1).clamp(min=1e-30)
+        errors[name] = relative.nan_to_num(1e30).quantile(_QUANTILE).item()
+        progress(len(errors), len(expected))
+    first = next((name for name, error in errors.items() if error > tolerance), None)
+    divergences = [
+        (q.softmax(0) * (q.log_softmax(0) - p.log_softmax(0))).sum() for p, q in zip(ours, theirs, strict=True)
+    ]
+    return {
+        "passed": first is None,
+        "first_deviation": first,
+        "tolerance": tolerance,
+        "relative_errors": errors,
+        "max_logit_error": (ours - theirs).abs_().max().nan_to_num(1e30).item(),
+        "kl_divergence": torch.stack(divergences).mean().nan_to_num(1e30).clamp(min=0).item(),
+        "top1_agreement": (ours.argmax(-1) == theirs.argmax(-1)).float().mean().item(),
+    }
+
+
+def _compare_texts(model: Folder, ours: Tokenizer, theirs: Any) -> dict[str, Any]:
+    async def our_prompts() -> list[str | None]:
+        named = named_tokens(model.generation, ours.added, model.chat_template)
+        async with ChatTemplates() as templates:
+            texts = await templates.render_all(model.chat_template, [named | chat for chat in _CHATS])
+        return [text if isinstance(text, str) else None for text in texts]
+
+    def their_prompt(messages: Any, **variables: Any) -> str | None:
+        try:
+            return str(theirs.apply_chat_template(messages, tokenize=False, add_generation_prompt=True, **variables))
+        except TemplateError:  # Some templates refuse a system message, for example.
+            return None
+
+    prompts = [their_prompt(**chat) for chat in _CHATS] if theirs.chat_template else []
+    texts = (*_TEXTS, *filter(None, prompts))
+    results = {
+        "tokenizer": _agreement([ours.encode_prompt(text, begins=True) == theirs.encode(text) for text in texts])
+    }
+    if prompts:
+        results["chat_template"] = _agreement(
+            [a == b for a, b in zip(asyncio.run(our_prompts()), prompts, strict=True)]
+        )
+    return results
+
+
+def _agreement(equal: Sequence[bool]) -> dict[str, Any]:
+    return {
+        "passed": all(equal),
+        "samples": len(equal),
+        "different": [at for at, same in enumerate(equal, 1) if not same],
+    }

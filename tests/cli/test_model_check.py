@@ -1,0 +1,107 @@
+"""``dcnr model check`` passes for a correct import, names what a wrong one gets wrong, and converts only parts of large tensors."""
+
+import json
+import sys
+from dataclasses import replace
+
+import pytest
+import torch
+from typer.testing import CliRunner
+
+import dcnr.huggingface
+from dcnr.cli.main import app
+from dcnr.huggingface.importing import Folder
+from dcnr.kernels.formats.grouped import GroupedMatrix
+from dcnr.verification.model_check import lazy_weights
+from tests.huggingface import text_folders
+from tests.huggingface.conftest import transformers  # noqa: F401
+from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, make  # noqa: F401
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+def checked(folder, *options):
+    arguments = ["model", "check", str(folder), "--tokens", str(CONTEXT), *options]
+    result = CliRunner().invoke(app, arguments, catch_exceptions=False)
+    return result.exit_code, json.loads(result.stdout) if "--json" in options else " ".join(result.output.split())
+
+
+def test_a_correct_import_passes_and_the_report_has_no_path(transformers, tmp_path):  # noqa: F811
+    folder = text_folders.write(transformers, text_folders.CASES["llama3"], tmp_path / "secret", random=True)
+    code, report = checked(folder)
+    assert code == 0
+    assert "family llama" in report
+    assert "tokenizer equal for 8 samples chat_template equal for 4 samples" in report
+    assert report.endswith("verdict passed")
+    assert "secret" not in report
+
+
+def test_another_tokenizer_or_template_fails(transformers, tmp_path, monkeypatch):  # noqa: F811
+    folder = text_folders.write(transformers, text_folders.CASES["llama3"], tmp_path / "model", random=True)
+    read = dcnr.huggingface.read_pretrained(folder)
+    without_bos = json.dumps(json.loads(read.tokenizer) | {"post_processor": None}).encode()
+    wrong = replace(read, tokenizer=without_bos, chat_template=read.chat_template.replace("ipython", "python"))
+    monkeypatch.setattr(dcnr.huggingface, "read_pretrained", lambda *_, **__: wrong)
+    code, report = checked(folder)
+    assert code == 1
+    assert "chat_template DIFFERENT for the samples [4]" in report
+    assert report.endswith("verdict FAILED: tokenizer, chat_template")
+
+
+@pytest.mark.parametrize(("vnode", "where"), [("block_1_up_gate", "block 1"), ("head", "logits")])
+def test_a_mapping_fault_is_located(vnode, where, make, monkeypatch):  # noqa: F811
+    folder, read = make(*CASES["llama"], dtype="bfloat16")[1], Folder.parameters_of
+
+    def with_halves_swapped(model, own):
+        parameters = read(model, own)
+        half = len(parameters.get("weight", ())) // 2
+        return {"weight": parameters["weight"][[*range(-half, half)]]} if own == vnode else parameters
+
+    monkeypatch.setattr(Folder, "parameters_of", with_halves_swapped)
+    code, report = checked(folder, "--json")
+    assert (code, report["passed"], report["tokenizer"]) == (1, False, None)
+    assert report["float32"]["first_deviation"] == where
+    assert report["float32"]["relative_errors"]["block 0"] < 1e-5
+
+
+def test_a_fault_of_the_quantized_weights_alone_fails(make, monkeypatch):  # noqa: F811
+    store = GroupedMatrix.store
+    # The known-answer test has other widths, so the kernels are still used.
+    monkeypatch.setattr(
+        GroupedMatrix, "store", lambda self, at, rows: store(self, at, -rows if self.width == 40 else rows)
+    )
+    code, report = checked(make(*CASES["llama"])[1], "--json")
+    assert (code, report["float32"]["passed"], report["int8"]["first_deviation"]) == (1, True, "block 0")
+
+
+def test_a_large_table_and_head_are_converted_in_parts(make, monkeypatch):  # noqa: F811
+    model_type, config = CASES["gpt2"]
+    folder, sizes, convert = (
+        make(model_type, config | {"vocab_size": 5000}, dtype="bfloat16")[1],
+        [],
+        torch.Tensor.float,
+    )
+
+    def recorded(tensor):
+        sizes.append(tensor.numel() * (tensor.dtype == torch.bfloat16))
+        return convert(tensor)
+
+    monkeypatch.setattr(torch.Tensor, "float", recorded)
+    monkeypatch.setattr(lazy_weights, "_CHUNK_VALUES", 4800)
+    assert checked(folder)[0] == 0
+    assert max(sizes) == 4800
+
+
+def test_a_gguf_file_is_refused(transformers, tmp_path):  # noqa: F811
+    (tmp_path / "model.gguf").write_bytes(b"GGUF")
+    code, message = checked(tmp_path / "model.gguf")
+    assert code == 2
+    assert "is a GGUF model, which cannot be checked: name the safetensors model" in message
+
+
+def test_without_transformers_it_says_what_to_install(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "transformers", None)
+    monkeypatch.delitem(sys.modules, "dcnr.verification.model_check.comparison", raising=False)
+    code, message = checked(tmp_path)
+    assert code == 1
+    assert message.endswith("pip install --upgrade transformers")
