@@ -22,7 +22,7 @@ def logits(definition, objects, tokens):
 
     done = SegmentProgram(network, segment).forward(
         parameters={vnode: reader(vnode) for vnode in weights},
-        inputs=[torch.from_numpy(tokens)],
+        inputs=[torch.from_numpy(tokens)] * len(network.definition.inputs),
         valid_targets=[],
         seed=0,
         step=0,

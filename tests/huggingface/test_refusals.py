@@ -54,7 +54,10 @@ CONFIGURATIONS = {
         "num_key_value_heads: found 3, .* divisor of .* 4",
     ),
     "odd heads": ({"head_dim": 5}, "head_dim: found 5, expected an even number"),
-    "unknown family": ({"model_type": "mamba"}, 'model_type: found "mamba", expected gpt2, llama, .* or starcoder2'),
+    "unknown family": (
+        {"model_type": "mamba"},
+        'model_type: found "mamba", expected gpt2, llama, .*: Mamba layers are not supported',
+    ),
     "no family": ({"model_type": "left out"}, "model_type: found null, expected gpt2"),
     "activation": ({"hidden_act": "mish"}, 'hidden_act: found "mish", expected gelu, .* or relu'),
     "rope type": (

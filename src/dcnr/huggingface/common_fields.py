@@ -34,17 +34,25 @@ _HARMLESS = frozenset(
         "_name_or_path",
         "_sliding_window_pattern",
         "architectures",
+        "attn_output_gate",
         "cache_implementation",
         "dtype",
+        "hidden_size_per_layer_input",
         "id2label",
+        "init_method",
         "initializer_range",
         "is_llama_config",
         "label2id",
+        "mlp_only_layers",
         "model_type",
         "n_ctx",
+        "normalization_function",
+        "num_experts_per_tok",
+        "output_router_logits",
         "pretraining_tp",
         "reorder_and_upcast_attn",
         "rope_interleaved",
+        "router_aux_loss_coef",
         "summary_activation",
         "summary_first_dropout",
         "summary_proj_to_labels",
@@ -55,9 +63,12 @@ _HARMLESS = frozenset(
         "transformers.js_config",
         "transformers_version",
         "use_cache",
+        "vocab_size_per_layer_input",
     ]
 )
 """``config.json`` fields that an import ignores silently, as they do not change the logits in ``transformers``, except for rounding."""
+_UNUSED_PARTS = ("mamba_", "mtp_")
+"""Prefixes of the fields about Mamba layers, of which an imported model has none, and about multi-token prediction, which is skipped."""
 
 
 def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> int | None:
@@ -66,7 +77,7 @@ def check_common(values: Mapping[str, Any], known: Collection[str], context: int
     Returns the length beyond which ``transformers`` would truncate the KV cache, and so compute other logits; ``None`` = there is none.
     """
     for name, (supported, expected) in _RESTRICTED.items():
-        if name in values and values[name] not in supported:
+        if name in values and name not in known and values[name] not in supported:
             raise refusal(name, values[name], expected)
     given = {name: values.get(name) for name in _CACHE_WINDOWS if name not in known}
     windows = {name: size for name, size in given.items() if isinstance(size, int | float) and 0 < size < math.inf}
@@ -83,4 +94,5 @@ def check_common(values: Mapping[str, Any], known: Collection[str], context: int
 def unknown_fields(values: Mapping[str, Any], known: Collection[str]) -> tuple[str, ...]:
     """Returns the non-null fields of a ``config.json`` whose effect is unknown. ``known``: the fields of the model's family."""
     understood = {*known, *_RESTRICTED, *_CACHE_WINDOWS, *DROPOUT, *_HARMLESS, *GENERATION_FIELDS}
-    return tuple(name for name, value in values.items() if value is not None and name not in understood)
+    given = (name for name, value in values.items() if value is not None and not name.startswith(_UNUSED_PARTS))
+    return tuple(name for name in given if name not in understood)

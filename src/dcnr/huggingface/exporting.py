@@ -4,32 +4,32 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, fields, is_dataclass, replace
 from itertools import groupby
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryFile
+from typing import IO, Any
 
-import numpy as np
-
-from dcnr.errors import InvalidNetwork, UsageError
+from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.decoder import DecoderSpec, build
-from dcnr.huggingface.families import FAMILIES, HEAD, Family, TensorMap, tensors
+from dcnr.huggingface.families import FAMILIES, Family, TensorMap, tensors
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.model_card import Provenance, has_own_readme, model_card
 from dcnr.huggingface.recognition import described, matched
 from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
 from dcnr.huggingface.tokenizer_files import exported, keeps_tokens
-from dcnr.huggingface.weight_files import DTYPES, INDEX, SHARD_BYTES, WEIGHTS, Array, Writer
+from dcnr.huggingface.weight_files import INDEX, SHARD_BYTES, WEIGHTS, Array, Writer
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
-from dcnr.runtime.tensors import widened
 from dcnr.session import release
 
 _BIASES = ("qkv_bias", "out_bias", "feed_forward_bias")
+_EXPORTED = {name: family for name, family in FAMILIES.items() if family.exported}
 _TORCH_DTYPES = {"F32": "float32", "F16": "float16", "BF16": "bfloat16"}
 
 
@@ -57,11 +57,8 @@ def write_pretrained(
     family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
     writer = Writer(folder, len(expected), shard_bytes)
     try:
-        for vnode, parts in groupby(expected, lambda tensor: tensor.vnode):
-            parameters = weights(chosen.nodes[vnode])
-            for tensor in parts:
-                name = tensor.name if tensor.name.startswith(HEAD) else f"{family.prefix}.{tensor.name}"
-                writer.add(name, file_tensor(tensor, parameters))
+        for tensor, array in file_tensors(expected, lambda vnode: weights(chosen.nodes[vnode]), folder):
+            writer.add(family.full_name(tensor.name), array, flat=tensor.share is not None)
         writer.finish()
     except BaseException:
         writer.discard()
@@ -121,15 +118,39 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
 
 def file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
     """Assembles one tensor of an exported file from the parameters of its VNode."""
-    pieces = []
-    for parameter, first, rows in tensor.parts:
-        # The family has a bias that the model lacks.
-        piece = parameters[parameter][first : first + rows] if parameter in parameters else np.zeros(rows, np.float32)
-        pieces.append(widened(piece) - np.float32(tensor.less) if tensor.less else piece)
-    if len({piece.dtype for piece in pieces}) > 1 or pieces[0].dtype not in map(np.dtype, DTYPES.values()):
-        pieces = [widened(piece) for piece in pieces]
-    whole = pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
-    return whole.T if tensor.transposed else whole
+    return tensor.to_file(parameters)
+
+
+def file_tensors(
+    mappings: Iterable[TensorMap], weights: Callable[[VNodeId], Mapping[str, Array]], folder: Path
+) -> Iterator[tuple[TensorMap, Array]]:
+    """Yields each tensor of an exported file. ``weights`` is called once for each VNode. Raises ``OSError``.
+
+    A tensor with shares comes with its last one. It can be larger than the memory, so it is collected in a temporary file in ``folder``.
+    If the shares are columns, the array is [rows, shares, columns of one].
+    """
+    with ExitStack() as stack:
+        collected: dict[str, tuple[IO[bytes], np.dtype[Any]]] = {}
+        for vnode, group in groupby(mappings, lambda tensor: tensor.vnode):
+            parameters = weights(vnode)
+            for tensor in group:
+                array = tensor.to_file(parameters)
+                if tensor.share is None:
+                    yield tensor, array
+                    continue
+                axis, index, count = tensor.share
+                if index == 0:
+                    collected[tensor.name] = stack.enter_context(TemporaryFile(dir=folder)), array.dtype
+                file, dtype = collected[tensor.name]
+                if array.dtype != dtype:
+                    raise InvalidData(
+                        f"{tensor.name}: found {vnode} in another dtype than the earlier blocks, expected one"
+                    )
+                file.write(np.ascontiguousarray(array).data)
+                if index == count - 1:
+                    file.flush()
+                    shares = np.memmap(file, dtype, "r", shape=(count, *array.shape))
+                    yield tensor, shares.swapaxes(0, 1) if axis else shares.reshape(-1, *array.shape[1:])
 
 
 # --- the family --------------------------------------------------------------------------------------------
@@ -150,7 +171,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     actual = described(network)
     context = network.definition.inputs[0].shape[0]
     nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
-    for family in FAMILIES.values():
+    for family in sorted(_EXPORTED.values(), key=lambda family: not family.is_typical(actual)):
         config = family.write(actual)
         try:
             written = replace(family.read(family.fields(config)).within(actual.positions), fused=actual.fused)
@@ -174,7 +195,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     if differences:
         raise InvalidNetwork(
             [
-                f"model {network.definition.name!r} is none of {', '.join(FAMILIES)}. The nearest is {family.model_type}, and the first "
+                f"model {network.definition.name!r} is none of {', '.join(_EXPORTED)}. The nearest is {family.model_type}, and the first "
                 f"difference is: {differences[0]}"
             ]
         )

@@ -16,6 +16,8 @@ REQUIRED = ("vocab_size", "hidden_size", "num_hidden_layers", "num_attention_hea
 THETA = 10_000.0
 _ALIASES = ("hidden_size", "num_hidden_layers", "num_attention_heads", "max_position_embeddings")
 """The ``attribute_map`` of ``transformers``: in a file that has both, these names override a family's own ones."""
+_SYNONYMS = {"num_experts": "num_local_experts"}
+"""The names under which newer versions of ``transformers`` save some fields."""
 _SHOWN_CHARACTERS = 80
 _NUMBER_MOST = 1e300
 """Upper bound for numbers in a config: JSON allows integers that no float can hold."""
@@ -44,7 +46,8 @@ class ConfigFields:
     @property
     def known(self) -> set[str]:
         """The config field names that have a meaning in this family."""
-        return {name for field in (*REQUIRED, *self._defaults) for name in (field, self.name(field))}
+        fields = (*REQUIRED, *self._defaults)
+        return {name for field in fields for name in (field, self.name(field), _SYNONYMS.get(field, field))}
 
     def name(self, field: str) -> str:
         return self._names.get(field, field)
@@ -53,8 +56,8 @@ class ConfigFields:
         known = field in self._defaults
         if not known and field not in REQUIRED:
             return None
-        for name in (field, self.name(field)) if field in _ALIASES else (self.name(field), field):
-            if name in self._values:
+        for name in (field, self.name(field)) if field in _ALIASES else (self.name(field), field, _SYNONYMS.get(field)):
+            if name is not None and name in self._values:
                 return self._values[name]
         if known:
             return self._defaults[field]
@@ -110,7 +113,7 @@ def positive(name: str, value: Any, least: float = 0.0) -> float:
 _ROPE_TYPES = ("default", "linear", "dynamic", "llama3", "yarn")
 _FIXED: Mapping[str, Mapping[str, Any]] = {
     "llama3": {"low_freq_factor": 1, "high_freq_factor": 4},
-    "yarn": {"beta_fast": 32, "beta_slow": 1, "truncate": True, "mscale": None, "mscale_all_dim": None},
+    "yarn": {"beta_fast": 32, "beta_slow": 1, "truncate": True},
 }
 """RoPE options that ``transformers`` lets vary, with the only supported values: those of all published models of the families."""
 
@@ -146,7 +149,11 @@ def read_rope(name: str, given: Any, theta: float, positions: int, original_len:
     sharper = 1.0
     if kind == "yarn":
         # The factor applies to both queries and keys, so scores get its square.
-        sharper = positive(f"{name}.attention_factor", values.get("attention_factor", 0.1 * math.log(factor) + 1.0))
+        usual = 0.1 * math.log(factor) + 1.0
+        if values.get("mscale") and values.get("mscale_all_dim"):
+            above, below = (positive(f"{name}.{key}", values[key]) for key in ("mscale", "mscale_all_dim"))
+            usual = (0.1 * above * math.log(factor) + 1.0) / (0.1 * below * math.log(factor) + 1.0)
+        sharper = positive(f"{name}.attention_factor", values.get("attention_factor", usual))
     return Rope(theta=theta, kind=kind, factor=factor, original_len=original), sharper**2
 
 

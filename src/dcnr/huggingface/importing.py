@@ -12,18 +12,21 @@ import numpy as np
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface.common_fields import DROPOUT, check_common, unknown_fields
 from dcnr.huggingface.decoder import DecoderSpec, build, shown_size
-from dcnr.huggingface.families import HEAD, Family, TensorMap, family_of, tensors
+from dcnr.huggingface.families import family_of
+from dcnr.huggingface.family import Family
 from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
+from dcnr.huggingface.layout import HEAD, tensors, unused_tensors
 from dcnr.huggingface.small_files import file_in, read_generation, read_json, read_licence, read_template, some
+from dcnr.huggingface.tensor_map import TensorMap, joined
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, stored_tensors
+from dcnr.huggingface.wrappers import bare_name, is_text_tensor, text_config
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
-from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
@@ -81,7 +84,7 @@ def read_definition(
 def read_description(folder: Path, size_bytes: int) -> ModelDescription:
     """Read all that needs no weights: the graph, the tokenizer and the chat template. ``size_bytes``: of the weight files."""
     config = _read_config(folder, None, CONTEXT)
-    tokenizer = read_tokenizer(folder, config.values, config.decoder.vocab)
+    tokenizer = read_tokenizer(folder, config.outer, config.decoder.vocab)
     return ModelDescription(
         definition=config.network("").definition,
         size_bytes=size_bytes,
@@ -107,12 +110,16 @@ def read_pretrained(
     """
     config = _read_config(folder, context, context_most)
     stored, size = stored_tensors(folder)
-    stored = {key.removeprefix(f"{config.family.prefix}."): tensor for key, tensor in stored.items()}
+    unused = unused_tensors(config.family, config.decoder)
+    stored = {bare_name(key, config.family.prefix): tensor for key, tensor in stored.items() if is_text_tensor(key)}
+    stored = {key: tensor for key, tensor in stored.items() if key not in unused}
     config = replace(config, decoder=replace(config.decoder, tied=_is_tied(config, stored)))
     network = config.network(name)
-    mappings = tuple(tensors(config.family, config.decoder))
+    # Which of the two forms of the experts a file has depends on the program that saved it.
+    experts = "fused" if any(key.endswith("experts.gate_up_proj") for key in stored) else "separate"
+    mappings = tuple(tensors(replace(config.family, experts=experts), config.decoder))
     _check(folder, network, mappings, stored)
-    tokenizer = read_tokenizer(folder, config.values, config.decoder.vocab)
+    tokenizer = read_tokenizer(folder, config.outer, config.decoder.vocab)
     remarks = list(tokenizer.remarks)
     dropout = [name for name, rate in config.values.items() if name in DROPOUT and rate]
     if dropout:
@@ -144,7 +151,9 @@ def read_pretrained(
 class _ParsedConfig:
     """A parsed ``config.json``: its raw values, family and architecture, and the chosen context length."""
 
+    outer: Mapping[str, Any]
     values: Mapping[str, Any]
+    """The config of the language model, which in a multimodal model is a part of ``outer``."""
     family: Family
     decoder: DecoderSpec
     context: int
@@ -179,7 +188,8 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     if not path.is_file():
         found = "a file" if folder.is_file() else f"no {CONFIG}" if folder.is_dir() else "no such folder"
         raise InvalidData(f"{folder}: found {found}, expected a folder in the format of transformers, with {CONFIG}")
-    values = read_json(path)
+    outer = read_json(path)
+    values = text_config(outer)
     family = family_of(values)
     fields: ConfigFields = family.fields(values)
     decoder = family.read(fields)
@@ -188,6 +198,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     if window is not None and not decoder.learned_positions:
         decoder = replace(decoder, positions=min(decoder.positions, window))
     return _ParsedConfig(
+        outer=outer,
         values=values,
         family=family,
         decoder=decoder.within(decoder.positions),
@@ -240,34 +251,17 @@ def check_tensors(
 
 def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
     """Returns the shape that a tensor must have in the file."""
-    specs = {spec.name: spec for spec in network.vnodes[tensor.vnode].parameters}
-    rest = specs[tensor.parts[0][0]].shape[1:]
-    shape = (sum(rows for _, _, rows in tensor.parts), *rest)
-    return shape[::-1] if tensor.transposed else shape
+    return tensor.file_shape({spec.name: spec.shape for spec in network.vnodes[tensor.vnode].parameters})
 
 
 def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) -> dict[str, Array]:
     """Assembles a VNode's parameters from their tensors in the files."""
     slices: dict[str, dict[int, Array]] = {}
     for tensor in parts:
-        array = finite(stored[tensor.name].read(), f"{stored[tensor.name].path}: {tensor.name}")
-        if tensor.transposed:
-            array = array.T
-        if tensor.less:
-            array = widened(array) + np.float32(tensor.less)
-        begin = 0
-        for parameter, first, rows in tensor.parts:
-            slices.setdefault(parameter, {})[first] = array[begin : begin + rows]
-            begin += rows
-    return {parameter: _joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in slices.items()}
-
-
-def _joined(pieces: list[Array]) -> Array:
-    if len(pieces) == 1:
-        return pieces[0]
-    if len({piece.dtype for piece in pieces}) > 1:
-        pieces = [widened(piece) for piece in pieces]
-    return np.concatenate(pieces)
+        file = stored[tensor.name]
+        for parameter, first, values in tensor.pieces(file.read()):
+            slices.setdefault(parameter, {})[first] = finite(values, f"{file.path}: {tensor.name}")
+    return {parameter: joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in slices.items()}
 
 
 def weight_object(parameters: Mapping[str, Array]) -> bytes:

@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
+from dataclasses import replace
 
 from dcnr.errors import InvalidNetwork
-from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
+from dcnr.huggingface.decoder import DecoderSpec, DeltaSpec, ExpertsSpec, LayerSpec, Rope
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import Settings, flag, integer, number
@@ -20,41 +20,57 @@ _PASS_THROUGH = ("broadcast", "dropout")
 _FREE = ("seq_len", "output_init_std")
 """Node config keys that do not affect a model's output, and are ignored when its graph is compared with a standard decoder for export."""
 _COMMUTATIVE = ("add", "multiply")
+_ACTIVATIONS = ("swiglu", "gelu", "silu", "relu")
+_MIXERS = ("attention", "shared_attention", "gated_delta")
 
 
 def described(network: Network) -> DecoderSpec:
     """Guess a model's architecture from its first nodes of each kind. Raises :class:`InvalidNetwork` if it cannot be a decoder."""
     infos = [network.vnodes[vnode] for vnode in network.order]
 
-    def first(what: str, *types: str) -> VNodeInfo:
-        match = next((info for info in infos if info.node.type in types), None)
-        if match is None:
-            raise InvalidNetwork([f"model {network.definition.name!r}: found no {what}, expected a decoder"])
-        return match
+    def every(*types: str) -> list[VNodeInfo]:
+        return [info for info in infos if info.node.type in types]
 
+    def first(what: str, *types: str) -> VNodeInfo:
+        if not (found := every(*types)):
+            raise InvalidNetwork([f"model {network.definition.name!r}: found no {what}, expected a decoder"])
+        return found[0]
+
+    def source(info: VNodeInfo) -> VNodeInfo:
+        """The node that feeds the first input of a node; the node itself if the model's input does."""
+        return network.vnodes[digests.sources(info.node.id)[0] or info.node.id]
+
+    def factor(info: VNodeInfo) -> float:
+        return number(info.settings, "factor") if info.node.type == "scale" and not info.parameters else 1.0
+
+    digests, scales = _NodeDigests(network), every("scale")
     embedder, attention = first("embedder", "embedder"), first("attention", "attention")
-    norm = first("norm", "layernorm", "rmsnorm")
-    activation = first("feed-forward with an activation", "swiglu", "gelu", "silu", "relu")
-    wide, settings = first("linear layer", "linear"), attention.settings
-    layers = tuple(_layer(info.settings) for info in infos if info.node.type == "attention")
-    kinds = Counter(info.node.type for info in infos)
-    kind = activation.node.type
-    if kind == "gelu" and activation.settings["approximate"] == "tanh":
-        kind = "gelu_tanh"
-    lengths = [info.settings["seq_len"] or info.inputs[0].shape[0] for info in infos if info.node.type == "attention"]
-    learned = embedder.settings["position_encoding"] == "learned"
+    norm, settings = first("norm", "layernorm", "rmsnorm"), attention.settings
+    first("feed-forward with an activation", *_ACTIVATIONS, "experts")
+    wide, mixers = first("linear layer", "linear"), every(*_MIXERS)
+    dense = _dense_activations(network, digests)
+    kind = str(every("experts")[0].settings["activation"]) if not dense and every("experts") else _activation(dense)
     head = network.vnodes[logits_of(network)]
+    lengths = [info.settings["seq_len"] or info.inputs[0].shape[0] for info in every("attention")]
+    learned = embedder.settings["position_encoding"] == "learned"
+    layers = []
+    for index, mixer in enumerate(mixers):
+        hidden = dense[min(index, len(dense) - 1)].outputs[0].shape[-1] if dense else 0
+        layer = _layer((attention if mixer.node.type == "gated_delta" else mixer).settings, hidden)
+        if mixer.node.type == "gated_delta":
+            layer = replace(layer, delta=_delta(mixer.settings, source(mixer).settings))
+        elif mixer.node.type == "shared_attention":
+            holder = digests.sources(mixer.node.id)[1]
+            layer = replace(layer, kv_source=next((n for n in range(index) if mixers[n].node.id == holder), None))
+        layers.append(layer)
     return DecoderSpec(
         vocab=integer(embedder.settings, "vocab_size"),
         dim=integer(embedder.settings, "dim"),
         positions=integer(embedder.settings, "seq_len") if learned else min(int(str(length)) for length in lengths),
-        layers=layers,
+        layers=tuple(layers),
         heads=integer(settings, "num_heads"),
-        kv_heads=integer(settings, "num_kv_heads"),
-        head_dim=integer(settings, "head_dim"),
-        hidden=activation.outputs[0].shape[-1],
         activation="silu" if kind == "swiglu" else kind,
-        gated=kind == "swiglu" or kinds["multiply"] > 0,
+        gated=bool(every("swiglu", "multiply", "experts")),
         fused=kind == "swiglu",
         norm=norm.node.type,
         eps=number(norm.settings, "eps"),
@@ -63,25 +79,80 @@ def described(network: Network) -> DecoderSpec:
         out_bias=flag(settings, "out_bias"),
         feed_forward_bias=flag(wide.settings, "bias"),
         qk_norm=settings["qk_norm"] == "rms",
-        end_norms=kinds[norm.node.type] > 2 * len(layers) + 1,
-        embedding_factor=next((number(i.settings, "factor") for i in infos if i.node.type == "scale"), 1.0),
+        end_norms=any(source(info) is attention for info in every(norm.node.type)),
+        embedding_factor=next((factor(info) for info in scales if source(info) is embedder), 1.0),
         tied=head.tied_to is not None,
+        output_gate=flag(settings, "output_gate"),
+        value_norm=flag(settings, "value_norm"),
+        experts=next((_experts(info.settings, beside_dense=bool(dense)) for info in every("experts")), None),
+        residual_factor=next((factor(info) for info in scales if source(info) is attention), 1.0),
+        per_layer_dim=next((integer(info.settings, "dim") for info in every("embedder")[1:]), 0),
+        layer_scale=any(info.parameters for info in scales),
+        logit_factor=factor(source(head)),
+        softcap=number(head.settings, "softcap") if head.settings.get("softcap") else 0.0,
     )
 
 
-def _layer(settings: Settings) -> LayerSpec:
-    rope = None
+def _dense_activations(network: Network, digests: _NodeDigests) -> list[VNodeInfo]:
+    """Returns the activation of each dense feed-forward network, but not those that gate the delta rule or a per-layer input."""
+    products = (digests.sources(vnode) for vnode in network.order if network.vnodes[vnode].node.type == "multiply")
+    other_gates = {
+        source
+        for sources in products
+        if any(one is not None and network.vnodes[one].node.type in ("reshape", "scale") for one in sources)
+        for source in sources
+    }
+    infos = (network.vnodes[vnode] for vnode in network.order if vnode not in other_gates)
+    return [info for info in infos if info.node.type in _ACTIVATIONS]
+
+
+def _activation(dense: list[VNodeInfo]) -> str:
+    kind = dense[0].node.type if dense else "silu"
+    return "gelu_tanh" if kind == "gelu" and dense[0].settings["approximate"] == "tanh" else kind
+
+
+def _layer(settings: Settings, hidden: int) -> LayerSpec:
+    def optional(key: str) -> int:
+        return int(str(settings.get(key) or 0))
+
+    rope, head_dim = None, integer(settings, "head_dim")
     if settings["position_encoding"] == "rope":
-        rope = Rope(theta=number(settings, "rope_theta"))
+        rope = Rope(
+            theta=number(settings, "rope_theta"), dim=optional("rope_dim"), frequencies=optional("rope_frequencies")
+        )
         if settings["rope_scaling"] not in (None, 1.0):
-            rope = Rope(
-                theta=rope.theta,
-                kind=str(settings["rope_type"]),
-                factor=number(settings, "rope_scaling"),
-                original_len=int(str(settings["rope_original_len"] or 0)),
-            )
-    window = None if settings["window"] is None else integer(settings, "window")
-    return LayerSpec(rope=rope, window=window, scale=number(settings, "scale"))
+            kind, factor = str(settings["rope_type"]), number(settings, "rope_scaling")
+            rope = replace(rope, kind=kind, factor=factor, original_len=optional("rope_original_len"))
+    return LayerSpec(
+        rope=rope,
+        window=optional("window") or None,
+        scale=number(settings, "scale"),
+        head_dim=head_dim,
+        kv_heads=integer(settings, "num_kv_heads"),
+        hidden=hidden,
+        values_from_keys=bool(settings.get("values_from_keys")),
+    )
+
+
+def _delta(settings: Settings, convolution: Settings) -> DeltaSpec:
+    kernel_size = convolution.get("kernel_size")
+    return DeltaSpec(
+        key_heads=integer(settings, "num_key_heads"),
+        value_heads=integer(settings, "num_value_heads"),
+        key_dim=integer(settings, "key_dim"),
+        value_dim=integer(settings, "value_dim"),
+        kernel_size=kernel_size if isinstance(kernel_size, int) else 4,
+    )
+
+
+def _experts(settings: Settings, *, beside_dense: bool) -> ExpertsSpec:
+    return ExpertsSpec(
+        count=integer(settings, "num_experts"),
+        top_k=integer(settings, "top_k"),
+        hidden=integer(settings, "hidden_dim"),
+        normalize=flag(settings, "normalize"),
+        dense="" if not beside_dense else "parallel" if flag(settings, "expert_scales") else "shared",
+    )
 
 
 def logits_of(network: Network) -> VNodeId:
@@ -163,7 +234,7 @@ class _NodeDigests:
 def _signature(network: Network, info: VNodeInfo) -> tuple[str, ...]:
     """Type and settings of a node, as far as they influence its result."""
     free = {*_FREE, "position_encoding", "rope_theta"} if info.node.type == "embedder" else set(_FREE)
-    if info.node.type == "attention" and info.settings["position_encoding"] == "none":
+    if info.node.type in ("attention", "shared_attention") and info.settings["position_encoding"] == "none":
         free.add("rope_theta")
     parts = [info.node.type]
     for key in CATALOGUE[info.node.type].keys:

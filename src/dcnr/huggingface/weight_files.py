@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,7 +30,7 @@ DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
 _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safetensors")
 """Extensions of other files that may hold weights, for error messages."""
 _CHUNK_VALUES = 1 << 20
-"""Number of values that are checked at once, so that a large tensor is not copied."""
+"""Number of values that are checked or written at once, so that a large tensor is not copied."""
 _MAPPED_VALUES = 1 << 24
 """Size from which a tensor is mapped. Each mapping holds a file descriptor, and one VNode may have hundreds of small tensors."""
 
@@ -55,11 +56,16 @@ class FileTensor:
             raise InvalidData(f"{self.path}: cannot be read: {error}") from error
 
 
+def _chunks(array: Array) -> Iterator[Array]:
+    """Returns an array in views of consecutive rows."""
+    rows = max(1, _CHUNK_VALUES // max(1, math.prod(array.shape[1:])))
+    return (array[first : first + rows] for first in range(0, len(array), rows))
+
+
 def finite(array: Array, where: str) -> Array:
     """Returns the array. Raises :class:`InvalidData`, which begins with ``where``, if it has NaN or an infinity."""
-    values = array.reshape(-1)
-    for first in range(0, len(values), _CHUNK_VALUES):
-        if not np.isfinite(widened(values[first : first + _CHUNK_VALUES])).all():
+    for chunk in _chunks(array):
+        if not np.isfinite(widened(chunk)).all():
             raise InvalidData(
                 f"{where}: found NaN or infinity, expected finite numbers. Training has diverged, or a conversion has overflowed: "
                 "use an earlier checkpoint, or save it in bfloat16 or float32"
@@ -147,8 +153,8 @@ class Writer:
         self.dtype_bytes: Counter[str] = Counter()
         """Bytes of tensors exported so far per dtype. The largest share gives ``torch_dtype`` in ``config.json``."""
 
-    def add(self, name: str, array: Array) -> None:
-        """Append a tensor, starting a new file if necessary. Raises ``OSError``."""
+    def add(self, name: str, array: Array, *, flat: bool = False) -> None:
+        """Append a tensor, starting a new file if necessary. ``flat`` stores it as a matrix with the same rows. Raises ``OSError``."""
         full = self._end and self._end + array.nbytes > self._shard_bytes
         # Readers want numbers at multiples of their size, and a file cannot have gaps.
         if self._file is None or full or self._end % array.itemsize:
@@ -158,8 +164,9 @@ class Writer:
             self._file = self._partial(len(self._headers)).open("wb")
             self._file.seek(8 + self._header_bytes)
         dtype = next(name for name, known in DTYPES.items() if np.dtype(known) == array.dtype)
-        self._headers[-1].append((name, dtype, array.shape))
-        self._file.write(np.ascontiguousarray(array).data)
+        self._headers[-1].append((name, dtype, (len(array), array[0].size) if flat else array.shape))
+        for chunk in _chunks(array):
+            self._file.write(np.ascontiguousarray(chunk).data)
         self._end += array.nbytes
         self.dtype_bytes[dtype] += array.nbytes
 

@@ -95,6 +95,7 @@ TYPES = (
         keys=(_DIM, EPS),
         shape=expect_dim,
         kernel=_rmsnorm,
+        tensor="weight",
         by_position=along_last,
         examples=(Example(config={"dim": 4}),),
         parameters=_gain,
