@@ -368,7 +368,7 @@ class Limits:
     max_num_seqs: int = 16
     """Most sequences in one continuous batch. With 16, decoding on a CPU is limited mostly by arithmetic, so more gain little."""
     parameters_per_serving_thread: int = 16_000_000
-    """Model parameters per inference thread. With fewer, the threads of a busy machine mostly wait for each other."""
+    """Active model parameters per inference thread. With fewer, the threads of a busy machine mostly wait for each other."""
     max_open_requests: int = 500
     """Most inference requests at a PNode, running and waiting. The last one waits for minutes already."""
     max_stop_tokens: int = 64

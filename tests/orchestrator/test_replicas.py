@@ -799,6 +799,37 @@ def test_a_model_that_fits_on_no_pnode_is_split() -> None:
     assert bench.serving() == ["a", "c"], "another one takes over"
 
 
+@pytest.mark.parametrize("ends", [True, False])
+def test_only_the_pnode_that_replaces_a_lost_stage_gets_other_weights(ends: bool) -> None:
+    network = analyse(gpt(layers=4, dim=8, heads=2, vocab=90, context=40).definition())
+    bench, whole = Bench(network=network), memory(network, "int8", LIMITS)
+    for name, gflops in zip("abcd", (10.0, 10.0, 10.0, 50.0), strict=True):
+        bench.join(name, gflops, memory_bytes=whole.fixed + whole.least - 1)
+        if name == "b":
+            bench.follow()
+
+    def weights() -> dict[str, set[str]]:
+        return {
+            peer: {s.vnode for s in order.states} for peer, asked in bench.asked.items() for order in asked.values()
+        }
+
+    before, survivor = weights(), bench.effects.nodes[PeerId("b")]
+    assert before["a"] & before["b"] <= {"embedder"}, "only the tied head needs another stage's weights"
+    for peer in before:
+        bench.report(PeerId(peer))
+    old, survivor.foreign_bytes = survivor.servings, whole.fixed
+    bench.lose(PeerId("a"))
+    survivor.servings = old
+    bench.look()
+    assert not weights(), "the memory of the stage that survives is not free yet"
+    if ends:
+        survivor.servings, survivor.foreign_bytes = (), 0
+    else:
+        bench.effects.now = Instant(bench.effects.now + LIMITS.stage_silence_s)
+    bench.look()
+    assert weights() == ({"d": before["a"], "b": before["b"]} if ends else {"c": before["a"], "d": before["b"]})
+
+
 def test_a_pnode_with_too_little_memory_for_a_served_model_is_told_so() -> None:
     bench = Bench()
     peers = bench.join("small", memory_bytes=1), bench.join("large")

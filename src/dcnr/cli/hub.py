@@ -318,12 +318,11 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dic
     from dcnr.model.analysis import analyse
     from dcnr.planning.memory import fitting
 
-    parameters = sum(p.elements for info in analyse(definition).vnodes.values() for p in info.parameters)
     cached = on_hub.size_bytes - left
     download = size(left) + f"; {size(cached)} are in the cache" * bool(cached)
     return {
         "model": f"{on_hub.name}, revision {on_hub.revision[:12]}",
-        "parameters": number(parameters),
+        "parameters": analyse(definition).shown_parameters(number),
         "license": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
         **fitting(definition, net.nodes(), net.status()),

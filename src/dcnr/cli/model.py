@@ -149,6 +149,7 @@ def show(
             "name": definition.name,
             "vnodes": len(definition.nodes),
             "kernel groups": len(analysed.groups),
+            "parameters": analysed.shown_parameters(),
             "parameter bytes": f"{parameters:,}" + " if dequantized" * analysed.gguf,
             **({"tensor types": ", ".join(analysed.tensor_types)} if analysed.gguf else {}),
             **_lengths(analysed),

@@ -32,6 +32,7 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
             "model": name,
             "precision": VARIANT,
             "parameters": model.parameter_count,
+            "active_parameters": model.active_parameter_count,
             "size_bytes": stored_bytes(model),
             "serving": serving_forecast(model, candidates),
             "fine_tuning": fine_tuning_forecast(model, candidates),

@@ -310,7 +310,7 @@ class Summary:
     @property
     def parameters(self) -> int:
         """Number of parameters of the model; a tied weight counts once."""
-        return sum(p.elements for info in self.network.vnodes.values() for p in info.parameters)
+        return self.network.parameter_count
 
     @property
     def trained(self) -> int:
@@ -345,7 +345,7 @@ class Summary:
         groups = len(self.network.groups)
         totals = (
             (definition.name, f"{len(infos)} VNodes, {groups} kernel groups, {definition.shown_precision}"),
-            ("parameters", f"{self.parameters:,}"),
+            ("parameters", self.network.shown_parameters()),
             ("trained", f"{self.trained:,}"),
             ("size of parameters", f"{size / 1024:,.1f} KiB"),
             ("forward of one row", f"{total_flops:,} FLOPs"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dcnr.ids import NetworkId, VNodeId
@@ -11,7 +11,7 @@ from dcnr.model.catalogue.lora import Adapter
 from dcnr.model.graph import Definition, MetricSpec, Node, OutputSpec
 from dcnr.model.lora import LoRA
 from dcnr.model.node_type import ParameterSpec, Settings, TensorSpec
-from dcnr.model.types import cost_target
+from dcnr.model.types import CATALOGUE, cost_target
 
 METRICS = ("learning_rate", "grad_norm", "weight_norm", "update_ratio", "activation_rms")
 """Metric types. All but the last measure a node's own parameters; the last measures one of its outputs."""
@@ -154,6 +154,29 @@ class Network:
     @property
     def parameter_count(self) -> int:
         return sum(p.elements for info in self.vnodes.values() for p in info.parameters)
+
+    @property
+    def active_shares(self) -> dict[VNodeId, float]:
+        """The share of each VNode's parameters that counts for the speed of a token: of experts, the chosen ones. As on model cards, the
+        first embedding table of an input counts, and further ones (per-layer embeddings) do not."""
+        shares = {vnode: CATALOGUE[info.node.type].active_share(info.settings) for vnode, info in self.vnodes.items()}
+        first: dict[str, VNodeId] = {}
+        for entry in self.definition.inputs:
+            is_table = self.vnodes[entry.node_id].node.type == "embedder"
+            if is_table and first.setdefault(entry.name, entry.node_id) != entry.node_id:
+                shares[entry.node_id] = 0.0
+        return shares
+
+    @property
+    def active_parameter_count(self) -> int:
+        """The parameters that count for speed (:attr:`active_shares`). All of them take memory."""
+        shares = self.active_shares
+        return sum(round(shares[vnode] * p.elements) for vnode, info in self.vnodes.items() for p in info.parameters)
+
+    def shown_parameters(self, shown: Callable[[int], str] = "{:,}".format) -> str:
+        """Formats the number of parameters, with that of the active ones if they are fewer."""
+        count, active = self.parameter_count, self.active_parameter_count
+        return shown(count) + f" ({shown(active)} active)" * (active < count)
 
     def uses(self, holder: VNodeId) -> tuple[VNodeId, ...]:
         """Returns the VNodes that compute a gradient of ``holder``'s parameters, itself too if it reaches a loss, in summation order."""

@@ -52,6 +52,7 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
     return {
         "model": network.definition.name if model.release is None else model.release.name,
         "parameters": model.written.parameter_count,
+        "active_parameters": model.written.active_parameter_count,
         "trained_parameters": trained_values(network),
         "examples": data.size.train,
         "mean_tokens": data.size.mean_tokens,

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity
+from dcnr.ids import VNodeId
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8, LoRA
@@ -41,16 +42,24 @@ def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[
     hosts, ends = _replica(layout, need.fixed + need.least, able)
     token_s = 0.0
     for host, first, end in zip(hosts, (0, *ends), ends, strict=False):
-        # A token reads all weights but the embedding, and its sequence's KV cache.
-        read = [vnode for vnode in layout.vnodes[first:end] if network.vnodes[vnode].node.type != "embedder"]
-        weights, position = serving_bytes(network, precision, read)
-        token_s += (weights + ASSUMED_TOKENS * position) / _decoded_bytes_per_s(host)
+        read_bytes = token_bytes(network, precision, layout.vnodes[first:end], ASSUMED_TOKENS)
+        token_s += read_bytes / _decoded_bytes_per_s(host)
     return {
         "memory_bytes": need.fixed + need.least,
         "placement": None if not hosts else "whole" if len(hosts) == 1 else "split",
         "pnodes": [host.peer for host in hosts],
         "tokens_per_s": 1 / token_s if hosts else None,
     }
+
+
+def token_bytes(network: Network, precision: str, vnodes: Iterable[VNodeId], context: int) -> int:
+    """Returns the bytes that decoding a token reads in ``vnodes``: active weights without embeddings, and a KV cache of ``context``."""
+    shares, total = network.active_shares, 0.0
+    for vnode in vnodes:
+        if network.vnodes[vnode].node.type != "embedder":
+            weights, position = serving_bytes(network, precision, (vnode,))
+            total += shares[vnode] * weights + context * position
+    return round(total)
 
 
 def _decoded_bytes_per_s(pnode: Candidate) -> float:

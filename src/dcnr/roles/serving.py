@@ -108,7 +108,7 @@ def chosen_target() -> str:
 
 def threads_for(written: Network, most: int) -> int:
     """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences only the bits of torch."""
-    return min(most, 1 + written.parameter_count // LIMITS.parameters_per_serving_thread)
+    return min(most, 1 + written.active_parameter_count // LIMITS.parameters_per_serving_thread)
 
 
 def protobuf_codec() -> Codec:

@@ -30,6 +30,7 @@ def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> di
         "optimizer": recipe.optimizer.kind,
         "tokens_per_row": stats.tokens_per_row,
         "flops_per_token": stats.flops_per_token,
+        "active_parameters": network.active_parameter_count,
         **_part(stats.total),
         "vnodes": [_vnode(network, part) for part in stats.vnodes],
         "kernel_groups": [
@@ -94,7 +95,7 @@ def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int)
             "precision": network.definition.shown_precision,
             "rewrites": ", ".join(network.rewrites) or "none",
             "vnodes": f"{len(network.vnodes)} in {len(network.groups)} kernel groups",
-            "parameters": f"{total.parameters:,}",
+            "parameters": network.shown_parameters(),
             "FLOPs": f"{per_token}{number(total.flops_per_row)} per example{tokens}, forward; a training step takes about "
             "three times that",
             "training": f"{size(total.training.total)} on one PNode: {_spent(total.training)}",

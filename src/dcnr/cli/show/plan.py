@@ -113,7 +113,8 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
     else:
         occupied = f"{count} core{'s' * (count > 1)}, so {machines}: a microbatch has one thread"
     fields = {
-        "model": f"{found['model']}, {number(found['parameters'])} parameters",
+        "model": f"{found['model']}, {number(found['parameters'])} parameters"
+        + f" ({number(found['active_parameters'])} active)" * (found["active_parameters"] < found["parameters"]),
         "LoRA": recipe.lora and f"{recipe.lora}: {number(found['trained_parameters'])} trained parameters",
         "data": examples + " (assumed: --data measures yours)" * (data.manifest is None),
         "steps": f"{recipe.steps:,} of {recipe.batch_size} examples in {count} microbatch{'es' * (count > 1)}",

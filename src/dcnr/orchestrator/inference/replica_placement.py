@@ -23,7 +23,7 @@ TYPICAL_TOKENS: Final = 100
 _TOKEN_BYTES: Final = 200
 """Bytes on the wire per streamed token, with the overhead of its message."""
 _DECODE_EFFICIENCY: Final = 0.1
-"""Share of its GFLOP/s that a PNode is assumed to reach in decoding, where each token reads all weights, until a speed is measured. It is
+"""Share of its GFLOP/s that a PNode is assumed to reach in decoding, where each token reads all active weights, until a speed is measured. It is
 the same for all PNodes, so it only weighs their speed against their latency."""
 
 

@@ -25,7 +25,15 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
 from dcnr.orchestrator.inference.source import ModelSource
-from dcnr.orchestrator.inference.splitting import ModelLayout, Split, beside_stages, divide, layout_of, states_of
+from dcnr.orchestrator.inference.splitting import (
+    ModelLayout,
+    Split,
+    beside_stages,
+    divide,
+    layout_of,
+    same_stages,
+    states_of,
+)
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.checkpoint import CheckpointManifest
@@ -93,7 +101,7 @@ class ModelVersion:
             older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
             lora=bool(self.source.network.adapters),
             format=WEIGHT_FORMATS[self.precision],
-            flops=2 * network.parameter_count,
+            flops=2 * network.active_parameter_count,
             node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
             network=network.id,
@@ -167,6 +175,8 @@ class ReplicaSet:
     """The last time at which no replica was surplus. The slowest one is ended when this is ``serving_ttl_s`` ago."""
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
+    _last_split: tuple[Replica, Instant] | None = None
+    """The split replica that has ended last, and when. Its PNodes still have the weights of their stages on disk."""
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
@@ -372,7 +382,9 @@ class ReplicaSet:
             return candidate
         omitted = failed | {host: "" for replica in self.replicas.values() for host in replica.hosts}
         if (not self.replicas or self.batch_replicas) and (
-            split := self._split_like_others(omitted) or divide(self.weights.layout, need, effects, omitted)
+            split := self._split_like_others(omitted)
+            or self._split_as_before(omitted)
+            or divide(self.weights.layout, need, effects, omitted)
         ):
             return split
         return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
@@ -384,6 +396,18 @@ class ReplicaSet:
         replicas = (replica for other in alike for replica in other.replicas.values() if replica.parts)
         splits = (beside_stages(each.parts, self.weights.layout, need, self.effects, omitted) for each in replicas)
         return next(filter(None, splits), None)
+
+    def _split_as_before(self, omitted: Mapping[PeerId, str]) -> Split | str | None:
+        """The stages of the split replica that has ended last, or the reason to wait while their memory is being freed."""
+        if self._last_split is None:
+            return None
+        (ended, at), effects = self._last_split, self.effects
+        if split := same_stages(ended.parts, self.weights.layout, self.weights.need, effects, omitted):
+            return split
+        states = (state for node in filter(None, map(effects.nodes.usable, ended.hosts)) for state in node.servings)
+        if effects.now - at < effects.limits.stage_silence_s and any(one.serving == ended.serving for one in states):
+            return "the pipeline stages of the last replica are still ending"
+        return None
 
     def _add(self, candidate: Node | Split) -> None:
         effects = self.effects
@@ -452,5 +476,7 @@ class ReplicaSet:
         self._end(self.replicas.pop(peer))
 
     def _end(self, replica: Replica) -> None:
+        if replica.parts:
+            self._last_split = replica, self.effects.now
         for host in replica.hosts:
             self.effects.send(host, m.EndServing(serving=replica.serving))

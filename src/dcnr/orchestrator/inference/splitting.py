@@ -34,6 +34,8 @@ class ModelLayout:
     """Possible stage boundaries: the indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
     weights: tuple[int, ...]
     """Prefix sums of the VNodes' weights, in bytes."""
+    active: tuple[float, ...]
+    """Prefix sums of the part of ``weights`` that counts for the time of a token."""
     adapters: tuple[int, ...]
     """Prefix sums of the part of ``weights`` that unmerged adapters take."""
     position: tuple[int, ...]
@@ -78,12 +80,15 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
     sizes = [serving_bytes(network, precision, (vnode,)) for vnode in vnodes]
     adapted = adapter_sizes(trained or network)
     adapters = [adapted.get(vnode, 0) for vnode in vnodes]
+    weights = [size[0] + more for size, more in zip(sizes, adapters, strict=True)]
+    shares = network.active_shares
     cuts, row_bytes = _narrowest_cuts(network, vnodes)
     return ModelLayout(
         vnodes=vnodes,
         cuts=cuts,
         row_bytes=row_bytes,
-        weights=tuple(accumulate((size[0] + more for size, more in zip(sizes, adapters, strict=True)), initial=0)),
+        weights=tuple(accumulate(weights, initial=0)),
+        active=tuple(accumulate((shares[v] * size for v, size in zip(vnodes, weights, strict=True)), initial=0.0)),
         adapters=tuple(accumulate(adapters, initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
         declared=declared_length(network.definition),
@@ -128,7 +133,7 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
 
     def token_s(hosts: Sequence[PeerId], ends: Sequence[int]) -> float:
         """Time per token: the stages compute one after another, and activations and tokens travel around the ring."""
-        parts = pairwise(layout.weights[end] / layout.weights[-1] for end in (0, *ends))
+        parts = pairwise(layout.active[end] / layout.active[-1] for end in (0, *ends))
         computing_s = sum((last - first) / speed(nodes[p]) for p, (first, last) in zip(hosts, parts, strict=True))
         travelling_s = sum(nodes.round_trip_s(a, b) / 2 for a, b in pairwise((*hosts, hosts[0])))
         return computing_s + travelling_s + sum(nodes.upload_s(peer, layout.row_bytes) for peer in hosts[:-1])
@@ -167,6 +172,30 @@ def beside_stages(
         rooms[peer] = free[peer] + layout.weights[last] - layout.weights[first] - own_bytes
         if rooms[peer] < layout.size(first, last, layout.cached(len(parts), effects.limits)):
             return None
+    return _split(layout, need, effects, rooms, ends)
+
+
+def same_stages(
+    parts: Sequence[m.ModelPart],
+    layout: ModelLayout,
+    need: ReplicaNeeds,
+    effects: Effects,
+    failed: Mapping[PeerId, str],
+) -> Split | None:
+    """Splits a replica like the ``parts`` of one that has ended, so that only the PNodes that replace lost ones download weights;
+    ``None`` = no former host is left, or there is no room for a stage."""
+    free, speed, nodes = _rooms(need, effects, failed), speeds(need, effects), effects.nodes
+    if not (staying := [part.host.peer for part in parts if part.host.peer in free]):
+        return None
+    ends, rooms = list(accumulate(len(part.vnodes) for part in parts)), dict[PeerId, int]()
+    for part, (first, last) in zip(parts, pairwise((0, *ends)), strict=True):
+        size = layout.size(first, last, layout.cached(len(parts), effects.limits))
+        share = (layout.active[last] - layout.active[first]) / layout.active[-1]
+        others = [part.host.peer] if part.host.peer in free else free.keys() - {*staying, *rooms}
+        if not (fitting := [peer for peer in others if free[peer] >= size]):
+            return None
+        _, peer = min((share / speed(nodes[one]) + nodes.round_trip_s(staying[0], one), one) for one in fitting)
+        rooms[peer] = free[peer]
     return _split(layout, need, effects, rooms, ends)
 
 
