@@ -46,12 +46,14 @@ GOALS: Final[Mapping[tuple[str, int, str, str], Mapping[int, float]]] = {
     ("gpt2", 256, OWN, TRANSFORMERS): {1: 1.8, 4: 2.5},
     **{(f"smollm2-{size}", 256, OWN, LLAMA_CPP): {0: 2.0, 1: 2.2, 4: 3.3, 16: 3.0} for size in ("135m", "360m")},
     ("gguf", 256, OWN, LLAMA_CPP): {0: 1.4, 1: 1.2, 4: 2.0, 16: 2.0},
+    **{(f"gguf_{kind}", 256, OWN, LLAMA_CPP): {0: 1.5, 1: 1.2, 16: 2.0} for kind in ("experts", "gated_delta")},
     ("gguf", 256, OWN, "int8"): {1: 1.4},
     ("gguf", 256, "adapter", OWN): dict.fromkeys((0, *STEPS), 0.9),
     **{(f"smollm2-{size}", 256, GATEWAY, LLAMA_CPP): {1: 1.8, 16: 2.5} for size in ("135m", "360m")},
 }
 """Goals for the speed ratio on a CPU with AVX2 and without AVX-512, by (model, prompt length, engine, baseline) and the number of
-concurrent sequences; 0 = prefill. Those of ``gguf`` are for SmolLM2-1.7B in Q4_K_M."""
+concurrent sequences; 0 = prefill. Those of ``gguf`` are for Q4_K_M: of SmolLM2-1.7B, of a mixture of 8 billion parameters with 1 billion
+active, and of Qwen3.5-2B."""
 
 
 def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[Figure]:

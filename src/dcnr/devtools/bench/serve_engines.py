@@ -7,6 +7,7 @@ import importlib
 import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -22,10 +23,10 @@ from dcnr.kernels.binding import aligned, kernel
 from dcnr.kernels.language import I64, LANES, Array, Value, Variable, loop, prefetch, zeros
 from dcnr.kernels.packing import CacheFile
 from dcnr.kernels.program import Program
-from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.planning.suggestions import token_bytes
 from dcnr.runtime.supervisor import LocalNetwork
 
 _STREAMS: Final = (1, 2, 4, 8)
@@ -44,7 +45,7 @@ class Engine(Protocol):
 
 
 class DcnrEngine:
-    """DCNR's KV-cached decoder with greedy sampling. As on a PNode, it maps its weights from the file ``packed``."""
+    """DCNR's KV-cached decoder, with the cost of greedy sampling. As on a PNode, it maps its weights from the file ``packed``."""
 
     def __init__(
         self, model: BenchModel, precision: str, backend: Backend, slots: int, context: int, packed: Path
@@ -55,11 +56,13 @@ class DcnrEngine:
             weights,
             precision=precision,
             backend=backend,
-            slots=slots,
-            kv_tokens=slots * context,
+            slots=1 + slots,
+            kv_tokens=(1 + slots) * context,
             packed=CacheFile(packed),
         )
-        self._weight_bytes = serving_bytes(network, precision)[0]
+        self.token_bytes = partial(token_bytes, network, precision, network.upstream([network.results[0].node_id]))
+        """Returns the bytes that decoding one token reads, for a context length."""
+        self._draw = np.random.default_rng(0)
 
     def add_adapter(self, written: Network, lora: LoRA) -> None:
         """Adds an unmerged adapter with random weights for the model ``written``, which all sequences use."""
@@ -77,18 +80,15 @@ class DcnrEngine:
         self._decoder.step([(0, position, token) for position, token in enumerate(text)], logits_rows=[len(text) - 1])
 
     def decode(self, text: list[int], count: int, steps: int) -> float:
-        for slot in range(1, count):
+        for slot in range(1, 1 + count):  # Slot 0 keeps the prompt, because recurrent state cannot be cut back.
             self._decoder.kv_cache.copy(0, slot, len(text))
         tokens, ends = [text[-1]] * count, []
         for position in range(len(text), len(text) + 1 + steps):
-            (logits,) = self._decoder.step([(slot, position, token) for slot, token in enumerate(tokens)])
-            tokens = logits.argmax(1).tolist()
+            (logits,) = self._decoder.step([(slot, position, token) for slot, token in enumerate(tokens, 1)])
+            # Equal sequences would share their experts, so each goes on with another token, as in llama-batched-bench.
+            tokens = ((logits.argmax(1) + self._draw.integers(1 << 30, size=count)) % logits.shape[1]).tolist()
             ends.append(time.perf_counter())
         return ends[-1] - ends[0]
-
-    def token_bytes(self, context: int) -> int:
-        """The bytes of weights and KV cache that decoding one token reads."""
-        return self._weight_bytes + context * self._decoder.position_bytes
 
 
 class GatewayEngine:

@@ -28,17 +28,21 @@ ENGINES: Final = (LLAMA_CPP, INT8, ADAPTER)
 PARTS: Final = (*ENGINES, MEMORY, QUALITY)
 CONTEXT: Final = 256
 MEMORY_GOAL: Final = 1.15
+INT8_MOST_BYTES: Final = 3 << 30
+"""Size of a file above which its int8 copy, which is twice as large, is only measured on request."""
 
 
 def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = None) -> Iterator[Figure]:
-    """Yields the figures of the comma-separated :data:`PARTS` in ``only``; by default of all but the quality, which has one text per round.
-    ``llama_bench``: a build of ``llama-batched-bench`` that alternates too, with and without flash attention."""
+    """Yields the figures of the comma-separated :data:`PARTS` in ``only``; by default of all but the quality, which has one text per round,
+    and int8 for a large file. ``llama_bench``: a build of ``llama-batched-bench`` that alternates too, with and without flash attention."""
     parts = only.split(",") if only else PARTS[:-1]
     if not set(PARTS).issuperset(parts):
         raise UsageError(f"with --gguf, --only must be some of {', '.join(PARTS)}, found {only!r}")
     if LLAMA_CPP in parts:
         require("xllamacpp")
     model = open_gguf(gguf)
+    if not only and model.pretrained.size_bytes > INT8_MOST_BYTES:
+        parts = [part for part in parts if part != INT8]
     if (engines := [part for part in parts if part in ENGINES]) or llama_bench:
         program = llama_bench and llama_bench.resolve()
         yield from compute(speeds, gguf, engines, program, rounds, threads=THREADS, kernels=variables(THREADS))
@@ -52,6 +56,8 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
     """Yields DCNR's speed relative to that of the ``others`` among :data:`ENGINES`, and its share of the memory bandwidth."""
     model, backend = open_gguf(Path(file)), serve.native_backend()
     slots, longest = max(serve.STEPS), kv_capacity(CONTEXT + 64)
+    types = {node.type for node in model.pretrained.definition.nodes}
+    name = next((f"{GGUF}_{kind}" for kind in ("experts", "gated_delta") if kind in types), GGUF)
     with Testbed() as bed:
         own = DcnrEngine(model, GGUF, backend, slots, longest, bed.folder / GGUF)
         engines: dict[str, Engine] = {OWN: own}
@@ -65,12 +71,12 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
         for flash in ("on", "off") if llama_bench else ():
             built = serve_llama_cpp.BatchedBenchEngine(Path(str(llama_bench)), Path(file), THREADS, flash)
             engines[f"llama-batched-bench -fa {flash}"] = built
-        for _, count, measured in serve.speeds_of(GGUF, engines, [CONTEXT], rounds, model.vocab):
+        for _, count, measured in serve.speeds_of(name, engines, [CONTEXT], rounds, model.vocab):
             for other in list(engines)[1:]:
                 pair = (other, OWN) if other == ADAPTER else (OWN, other)
-                yield serve.relative_speed(GGUF, CONTEXT, count, measured, *pair)
+                yield serve.relative_speed(name, CONTEXT, count, measured, *pair)
             if count == 1:
-                yield serve.bandwidth(f"{GGUF}_{CONTEXT}", own.token_bytes(CONTEXT), measured[OWN], backend)
+                yield serve.bandwidth(f"{name}_{CONTEXT}", own.token_bytes(CONTEXT), measured[OWN], backend)
 
 
 def _memory(model: Pretrained) -> Iterator[Figure]:

@@ -11,7 +11,7 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,11 +24,19 @@ from dcnr.model.inference_memory import kv_capacity
 PACKAGES: Final = ("xllamacpp", "gguf")
 _FORCED: Final = 1000
 """A logit bias that makes a token the next one. The reported probabilities are those before the bias."""
+_CHARACTERS: Final = [chr(code) for code in range(33, 127)]
+_UNIFORM: Final = {"temperature": 100, "top_p": 1, "min_p": 0}
 
 
 class LlamaCppEngine:
     def __init__(self, model: BenchModel, context: int, sequences: int, threads: int) -> None:
-        self._whole_token = load_tokenizer(model.pretrained.tokenizer).encode("a")[-1] if model.file else 0
+        whole: Collection[int] = range(len(_CHARACTERS))
+        if model.file:
+            tokenizer = load_tokenizer(model.pretrained.tokenizer)
+            whole = {tokenizer.encode(character)[-1] for character in _CHARACTERS}
+        # Tokens are counted in the stream, which omits those that are only a part of a character. They are drawn at random, so that
+        # sequences choose different experts.
+        self._sampling = {"logit_bias": [[token, _FORCED] for token in whole], "top_k": len(whole), **_UNIFORM}
         library = importlib.import_module("xllamacpp")
         options = library.CommonParams()
         options.n_parallel, options.n_ctx = sequences, sequences * context
@@ -60,8 +68,7 @@ class LlamaCppEngine:
             if any(choice["text"] for choice in piece.get("choices", ())):
                 ends.append(time.perf_counter())
 
-        # Tokens are counted in the stream, which omits those that are only a part of a character.
-        self._ask(text, on_token, n_predict=1 + steps, n_cmpl=count, logit_bias=[[self._whole_token, _FORCED]])
+        self._ask(text, on_token, n_predict=1 + steps, n_cmpl=count, **self._sampling)
         if len(ends) != count * (1 + steps):
             raise ComputeError(f"llama.cpp has sent {len(ends)} tokens, expected {count * (1 + steps)}")
         return ends[-1] - ends[count - 1]
