@@ -241,7 +241,7 @@ def spec_of(name, **changes):
 def saved(transformers, name, folder, **changes):
     """Saves a tiny model into ``folder``, and returns it. All weights are random: also norms, gates and stored buffers."""
     import torch
-    from safetensors.torch import load_file, save_file
+    from safetensors.numpy import load_file, save_file
 
     config = config_of(name, **changes)
     folder.mkdir(parents=True, exist_ok=True)
@@ -266,6 +266,8 @@ def saved(transformers, name, folder, **changes):
     for number in range(1, 1 + text.get("num_kv_shared_layers", 0)):
         at = f"model.language_model.layers.{text['num_hidden_layers'] - number}.self_attn"
         extra += [f"{at}.{part}.weight" for part in ("k_proj", "v_proj", "k_norm")]
-    tensors = {key: tensor.clone() for key, tensor in load_file(folder / "model.safetensors").items()}
-    save_file(tensors | {key: torch.randn(2, 2) for key in extra}, folder / "model.safetensors", {"format": "pt"})
+    tensors = {key: tensor.copy() for key, tensor in load_file(folder / "model.safetensors").items()}
+    save_file(
+        tensors | {key: torch.randn(2, 2).numpy() for key in extra}, folder / "model.safetensors", {"format": "pt"}
+    )
     return model

@@ -197,7 +197,11 @@ class _Block:
             if layer.delta is not None:
                 inner = self._delta(inner, layer.delta)
             elif layer.kv_source is not None:
-                inner = graph.shared_attention(inner, keys_and_values[layer.kv_source], **config)
+                shared = keys_and_values[layer.kv_source]
+                if any(later.kv_source == layer.kv_source for later in self._decoder.layers[self._number + 1 :]):
+                    # Pipeline-parallel training sends each edge, so one edge leads from block to block.
+                    shared, keys_and_values[layer.kv_source] = graph.broadcast(shared)
+                inner = graph.shared_attention(inner, shared, **config)
             elif any(other.kv_source == self._number for other in self._decoder.layers):
                 inner, keys_and_values[self._number] = graph.attention_with_kv(inner, **config)
             else:

@@ -12,6 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any
 
+import numpy as np
+
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.decoder import DecoderSpec, build
