@@ -24,7 +24,8 @@ from dcnr.inference.serving_class import find_backend
 from dcnr.model import compatibility, types
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.model.kv_cache_support import KV_SLOTS, serving_bytes
+from dcnr.model.inference_memory import CacheCost, cache_cost
+from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.released import RELEASED
 from dcnr.model.templates import llama
 from dcnr.model.weight_formats import WEIGHT_FORMATS
@@ -117,7 +118,8 @@ def test_a_weight_format_is_a_row_and_a_packing(later, tmp_path):
 def test_state_per_sequence_is_counted_and_starts_as_zeros_in_each_use_of_a_slot(later, tmp_path):
     definition = model_with("running_sum")
     stateless = serving_bytes(analyse(model_with("softsign")), "int8")
-    assert serving_bytes(analyse(definition), "int8") == (stateless[0] + KV_SLOTS * 40 * 4, 0)
+    assert serving_bytes(analyse(definition), "int8") == stateless
+    assert cache_cost(analyse(definition), "int8") == CacheCost(position=0, sequence=40 * 4)
     runner = served(definition, tmp_path)
     for slot in (0, 1, 0):
         runner.decoder.kv_cache.free(slot)
@@ -126,7 +128,7 @@ def test_state_per_sequence_is_counted_and_starts_as_zeros_in_each_use_of_a_slot
 
 def test_requests_with_a_common_prefix_do_not_share_state_per_sequence(later, tmp_path):
     runner = served(model_with("running_sum"), tmp_path)
-    engine = Engine(slots=range(4), kv_tokens=640, context=24, limits=LIMITS, prefix_caching=runner.prefix_caching)
+    engine = Engine(slots=range(runner.slots), kv_tokens=640, context=24, limits=LIMITS, stateful=runner.stateful)
     ask = Ask(serving="", token="", prompt=tuple(range(12)), max_tokens=6, sampling=Sampling(seed=3), logprobs=1)
 
     def responses(count):

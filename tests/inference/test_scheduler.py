@@ -15,17 +15,18 @@ def following(text):
     return hashlib.sha256(bytes(text)).digest()[0] % 5
 
 
-def alone(prompt, length):
+def alone(prompt, length, stop=STOP):
     text = [*prompt]
     while len(text) < length:
         text.append(following(text))
-        if text[-1] == STOP:
+        if text[-1] == stop:
             break
     return text
 
 
 class Model:
-    def __init__(self, blocks=40, slots=6, max_num_seqs=3, token_budget=24, mixed_token_budget=6):
+    def __init__(self, blocks=40, slots=6, max_num_seqs=3, token_budget=24, mixed_token_budget=6, snapshots=0):
+        """With ``snapshots``, the model has state per sequence: the tokens that a slot has seen."""
         self.blocks = blocks
         self.scheduler = Scheduler(
             slots=range(slots),
@@ -34,8 +35,10 @@ class Model:
             max_num_seqs=max_num_seqs,
             token_budget=token_budget,
             mixed_token_budget=mixed_token_budget,
+            snapshot_slots=range(slots, slots + snapshots),
         )
-        self.caches = [[] for _ in range(slots)]
+        self.caches = [[] for _ in range(slots + snapshots)]
+        self.states = [[] for _ in self.caches] if snapshots else None
         self.computed, self.logits = 0, set()
 
     def step(self):
@@ -45,12 +48,18 @@ class Model:
             return None
         for slot in step.frees:
             self.caches[slot] = []
-        for source, target, length in step.copies:
+        for source, target, length, *state in step.copies:
             assert length <= len(self.caches[source])
             self.caches[target] = self.caches[source][:length]
+            if self.states:
+                self.states[target] = self.states[state[0] if state else source]
+        assert self.states or all(len(copy) == 3 for copy in step.copies), "older stages know no fourth entry"
         for slot, position, token in step.rows:
             assert position <= len(self.caches[slot]), "a position was left out"
             self.caches[slot] = [*self.caches[slot][:position], token]
+            if self.states:
+                self.states[slot] = [*(self.states[slot] if position else ()), token]
+                assert self.states[slot] == self.caches[slot], "the state is that of other tokens"
         assert sum(-(-len(cache) // BLOCK) for cache in self.caches) <= self.blocks
         self.computed += len(step.rows)
         drawn = []

@@ -34,11 +34,13 @@ def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
         lab.deliver(replace(MODEL, definition=canonical_json(NETWORK.definition), context=context, precision="int8"))
         (serve,), state = lab.take(Serve), states(lab)["one"]
         assert serve.context == state.context
-        assert 2 * state.context * NEEDS.position <= serve.cache_bytes < state.reserved_bytes <= memory_bytes
+        assert 2 * state.context * NEEDS.cache.position <= serve.cache_bytes < state.reserved_bytes <= memory_bytes
         return state.context
 
     assert admitted(LEAST) == 128
-    assert admitted(LEAST + 20_000 * NEEDS.position) == 5120  # Half of the least and of half of the rest, in pages.
+    assert (
+        admitted(LEAST + 20_000 * NEEDS.cache.position) == 5120
+    )  # Half of the least and of half of the rest, in pages.
     assert admitted(1 << 30) == POSITIONS
     assert admitted(1 << 30, context=0) == 128, "the clients of an older orchestrator send no more"
 
@@ -64,7 +66,7 @@ def test_a_pnode_with_a_much_longer_context_gets_a_replica_and_keeps_it() -> Non
     small = bench.join("small", 50.0, memory_bytes=LEAST)
     bench.follow()
     bench.report(small, context=128)
-    large = bench.join("large", 1.0, memory_bytes=LEAST + 5000 * NEEDS.position)
+    large = bench.join("large", 1.0, memory_bytes=LEAST + 5000 * NEEDS.cache.position)
     bench.wait(LIMITS.rebalance_every_s + 2)
     bench.report(large, context=10**9)
     bench.wait(2 * LIMITS.serving_ttl_s)

@@ -28,20 +28,25 @@ class _Request:
     failed: bool = False
 
 
+def _salt(ask: Ask, replica: int) -> str:
+    return f"{replica} {ask.cache_salt}"  # Keys, values and state depend on the adapter.
+
+
 class Engine:
     """Serves requests with continuous batching. It uses the given ``slots`` of the KV cache, with memory for ``kv_tokens`` in all."""
 
-    def __init__(
-        self, *, slots: range, kv_tokens: int, context: int, limits: Limits, prefix_caching: bool = True
-    ) -> None:
+    def __init__(self, *, slots: range, kv_tokens: int, context: int, limits: Limits, stateful: bool = False) -> None:
+        """``stateful``: the model has state per sequence. Three of five slots then hold snapshots: one for each sequence, and earlier ones."""
+        count = round(2 * len(slots) / 5) if stateful else len(slots)
+        self.max_num_seqs = min(limits.max_num_seqs, count)
         self.scheduler = Scheduler(
-            slots=slots,
+            slots=slots[:count],
             num_blocks=kv_tokens // PAGE,
             block_size=PAGE,
-            max_num_seqs=min(limits.max_num_seqs, len(slots)),
+            max_num_seqs=self.max_num_seqs,
             token_budget=limits.prefill_token_budget,
             mixed_token_budget=limits.mixed_prefill_token_budget,
-            prefix_caching=prefix_caching,
+            snapshot_slots=slots[count:],
         )
         self.max_model_len = min(context, self.scheduler.max_model_len)
         self.requests: dict[Sequence, _Request] = {}
@@ -69,10 +74,16 @@ class Engine:
         logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
         if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
-        salt = f"{replica} {ask.cache_salt}"  # Keys and values depend on the adapter.
-        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=salt)
+        salt = _salt(ask, replica)
+        seq = self.scheduler.add(
+            ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=salt, given=ask.given
+        )
         self.requests[seq] = _Request(id=id, ask=ask, replica=replica, resample=resample, matcher=matcher)
         return True
+
+    def cached_prefix(self, ask: Ask, replica: int) -> int:
+        """The length of the longest prefix of a request's prompt for which this engine has a state snapshot."""
+        return self.scheduler.snapshots.longest(_salt(ask, replica), [*ask.prompt])
 
     def abort_request(self, id: int) -> None:
         """Drops a request, unless it has finished already. While a step is in flight, this takes effect after it."""

@@ -36,6 +36,8 @@ class KVCache:
         self._pool = np.frombuffer(memory, np.uint8, pages * page_bytes).reshape(pages, page_bytes)
         self._claimed_bytes = 0
         self._per_sequence: list[NDArray] = []
+        self._state_lengths = [0] * slots
+        """Number of tokens that each slot's state per sequence has seen. A snapshot is a slot with state, but without pages."""
         self._free = list(range(pages))
         """A heap: the lowest pages are used first, so that the rest of the pool stays untouched."""
         self.lengths = [0] * slots
@@ -59,17 +61,26 @@ class KVCache:
         self._check(slot, 0)
         self._resize(slot, 0)
 
-    def copy(self, source: int, target: int, length: int) -> None:
-        """Replaces the content of slot ``target`` with the first ``length`` positions of slot ``source``."""
-        self._check(source, length)
-        if source == target:
+    def copy(self, source: int, target: int, length: int, state: int | None = None) -> None:
+        """Replaces the content of slot ``target`` with the first ``length`` positions of slot ``source``.
+
+        ``state``: the slot whose state per sequence is copied instead of the source's. A slot can then be its own source, which truncates it.
+        """
+        if source == target and state is None:
             raise ComputeError(f"slot {source} of the KV cache cannot be copied to itself")
-        self.free(target)
-        self._resize(target, length)
-        for number in range(blocks(length, PAGE)):
-            self._pool[self.tables[target, number]] = self._pool[self.tables[source, number]]
-        for state in self._per_sequence:
-            state[target] = state[source]
+        state = source if state is None else state
+        self._check(source, length)
+        self._check_state(state, length)
+        if source == target:
+            self._resize(target, length)
+        else:
+            self.free(target)
+            self._resize(target, length)
+            for number in range(blocks(length, PAGE)):
+                self._pool[self.tables[target, number]] = self._pool[self.tables[source, number]]
+        for array in self._per_sequence:
+            array[target] = array[state]
+        self._state_lengths[target] = self._state_lengths[state]
 
     def place(self, rows: Sequence[Row]) -> None:
         """Gives a step's rows their pages. A slot's rows must be consecutive, and leave no gap after its cached positions; later cached
@@ -78,6 +89,7 @@ class KVCache:
         for slot, position, _ in rows:
             if slot not in lengths:
                 self._check(slot, position)
+                self._check_state(slot, position)
             if lengths.get(slot, position) != position or position >= self._context:
                 raise ComputeError(
                     f"position {position} of slot {slot} is out of order, or beyond {self._context} tokens"
@@ -86,13 +98,18 @@ class KVCache:
         # Slots that shrink go first, because the others may need their pages.
         for slot in sorted(lengths, key=lambda slot: lengths[slot] > self.lengths[slot]):
             self._resize(slot, lengths[slot])
-        for state in self._per_sequence:
-            state[[slot for slot, position, _ in rows if position == 0]] = 0
+            self._state_lengths[slot] = lengths[slot]
+        for slot in (slot for slot, position, _ in rows if position == 0):
+            for array in self._per_sequence:
+                array[slot] = 0
 
     def _check(self, slot: int, length: int) -> None:
         if not (0 <= slot < len(self.lengths) and 0 <= length <= self.lengths[slot]):
             raise ComputeError(f"the KV cache has no slot {slot} with {length} positions")
-        if self._per_sequence and 0 < length < self.lengths[slot]:
+
+    def _check_state(self, slot: int, length: int) -> None:
+        self._check(slot, 0)
+        if self._per_sequence and length not in (0, self._state_lengths[slot]):
             raise ComputeError(f"slot {slot} has state per sequence, which cannot be truncated to {length} positions")
 
     def _resize(self, slot: int, length: int) -> None:

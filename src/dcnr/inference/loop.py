@@ -31,7 +31,6 @@ from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabula
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import Batch, ModelRunner, stored_adapter
 from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
-from dcnr.model.kv_cache_support import KV_SLOTS
 from dcnr.protocol.inference import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
@@ -99,7 +98,7 @@ class EngineLoop:
     def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec, parser_bytes: int = 0) -> None:
         """``parser_bytes``: the memory that is reserved for grammars beyond ``parser_least_bytes``."""
         self._runner, self._pipes, self._codec = runner, pipes, codec
-        kv_tokens, slots, context = runner.kv_tokens // runner.stages, KV_SLOTS // runner.stages, runner.decoder.context
+        kv_tokens, slots = runner.kv_tokens // runner.stages, runner.slots // runner.stages
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
         limits = replace(
             LIMITS,
@@ -110,9 +109,9 @@ class EngineLoop:
             Engine(
                 slots=range(first, first + slots),
                 kv_tokens=kv_tokens,
-                context=context,
+                context=runner.decoder.context,
                 limits=limits,
-                prefix_caching=runner.prefix_caching,
+                stateful=runner.stateful,
             )
             for first in range(0, runner.stages * slots, slots)
         ]
@@ -229,8 +228,9 @@ class EngineLoop:
         return Grammar(vocabulary.result(), text, mask_cpu_s)
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
-        engine = min(self._engines, key=lambda engine: len(engine.requests))
-        if not engine.add_request(id, ask, resample, matcher, self._replica_of[id]):
+        replica = self._replica_of[id]
+        engine = min(self._engines, key=lambda engine: (len(engine.requests), -engine.cached_prefix(ask, replica)))
+        if not engine.add_request(id, ask, resample, matcher, replica):
             self._send([(id, Answered(finish=LENGTH))])
             self._pipes.out.flush()
 
@@ -328,6 +328,7 @@ class EngineLoop:
 
     def _report_ready(self, number: int) -> None:
         sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
+        sizes["slots"] = min(LIMITS.max_num_seqs, sum(engine.max_num_seqs for engine in self._engines))
         self._pipes.report(_ready_state(self._runner) | sizes | {"tokens_per_s": self._decode_per_s}, number)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------

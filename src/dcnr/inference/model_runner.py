@@ -23,7 +23,7 @@ from dcnr.inference.serving_class import backend_for, serving_class
 from dcnr.inference.stored_weights import StoredWeights, packed_file
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.packing import CacheFile
-from dcnr.model.kv_cache_support import KV_SLOTS, serving_bytes, state_of
+from dcnr.model.inference_memory import KV_SLOTS, cache_cost, state_slots
 from dcnr.model.network import Network
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
@@ -36,7 +36,7 @@ class Batch:
     """One step's input to every pipeline stage: a :class:`~dcnr.inference.scheduler.SchedulerOutput` in a form that is sent as JSON."""
 
     frees: Sequence[int]
-    copies: Sequence[tuple[int, int, int]]
+    copies: Sequence[tuple[int, ...]]
     rows: Sequence[Row]
     wanted: Sequence[int]
     """Indexes of the rows whose logits are needed, one for each query in ``queries``."""
@@ -63,8 +63,10 @@ class ModelRunner:
     """The activations, as (VNode, output slot), that later pipeline stages read, and that this one therefore sends on if it has them."""
     row_bytes: int = 0
     """Bytes per token of the activations that this stage computes for later ones."""
-    prefix_caching: bool = True
-    """False if a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
+    slots: int = KV_SLOTS
+    """Number of slots of the KV cache, which is the same in all stages."""
+    stateful: bool = False
+    """Whether a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
     shared_base: Network | None = None
     """The model as in its file, if this is a GGUF base that replicas share."""
     vocabularies: dict[int, int] = field(default_factory=dict)
@@ -85,8 +87,8 @@ class ModelRunner:
         """Evicts and copies slots of the KV cache, then runs :meth:`Decoder.step`."""
         for slot in batch.frees:
             self.decoder.kv_cache.free(slot)
-        for source, target, length in batch.copies:
-            self.decoder.kv_cache.copy(source, target, length)
+        for copy in batch.copies:
+            self.decoder.kv_cache.copy(*copy)
         return self.decoder.step(batch.rows, logits_rows=batch.wanted, entering=entering, adapters=batch.replicas)
 
     def sample(self, batch: Batch, outputs: Sequence[NDArray]) -> list[Sampled]:
@@ -123,7 +125,9 @@ def load(
     vnodes, numeric_class = [info.node.id for info in infos], ""
     if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
         numeric_class = _load_torch(backend)
-    kv_tokens = settings["positions"] or settings["cache_bytes"] // max(serving_bytes(network, precision, vnodes)[1], 1)
+    kv_tokens = settings["positions"] or cache_cost(network, precision, vnodes).tokens(settings["cache_bytes"])
+    stateful = cache_cost(network, precision).sequence > 0
+    slots = state_slots(kv_tokens) if stateful else KV_SLOTS
     trained, files, shared = rewritten(written, settings["rewrites"]), settings["files"], settings.get("shared", False)
     if written.gguf:  # Merging would round the weights again.
         files = {vnode: path for vnode, path in files.items() if vnode not in trained.adapter_vnodes}
@@ -134,7 +138,7 @@ def load(
         vnodes=vnodes,
         precision=precision,
         backend=backend,
-        slots=KV_SLOTS,
+        slots=slots,
         # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
         kv_tokens=2 * kv_tokens if stage else kv_tokens,
         packed=_packed_file(written, settings | {"files": files}, vnodes),
@@ -158,7 +162,8 @@ def load(
         stage=stage,
         passed_on=passed_on,
         row_bytes=sum(4 * math.prod(shape[1:]) for shape in own),
-        prefix_caching=all(spec.per == "token" for info in served_vnodes(network, None) for spec in state_of(info)),
+        slots=slots,
+        stateful=stateful,
         shared_base=written if shared else None,
     )
 

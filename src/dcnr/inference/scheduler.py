@@ -4,6 +4,9 @@ Each running sequence has a *slot* of the KV cache. A step is a flat batch of *r
 is counted in blocks (pages) of positions. Sequences are admitted first come, first served, when there are blocks for their prompt, and get
 more as they grow. If none is left, the newest sequence is preempted and later recomputed, which gives the same tokens. The oldest is never
 preempted, so none starves.
+
+For a model with state per sequence, a slot also has the state after its computed tokens. Prefill chunks then end where a later request is
+likely to branch off, and the state there is kept in a snapshot.
 """
 
 from __future__ import annotations
@@ -13,12 +16,19 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from dcnr.inference.snapshots import Snapshot, Snapshots
 from dcnr.protocol.inference import LENGTH, STOP
 
 _MIN_COPY_TOKENS = 16
 """A cached prefix is copied from another slot if that saves this many tokens. A copy costs as much as computing a few."""
 _MAX_LOGITS = 32
 """Rows with logits at which a step takes no more for prompt logprobs or audits. With a large vocabulary, each needs megabytes."""
+_GENERATION_PROMPT_TOKENS = 16
+"""Last tokens of a prompt that the next turn may lack: chat templates remove the reasoning block, which the generation prompt opens."""
+_MESSAGE_TOKENS = 256
+"""Length of a short message. A snapshot before it serves a prompt that differs only there, such as another question about a document."""
+_MIN_SNAPSHOT_TOKENS = 32
+"""Least distance to the previous snapshot, unless one is for the next turn. Each costs an additional step."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -26,6 +36,8 @@ class Sequence:
     """The tokens of one request: its prompt, and those sampled since, up to ``max_len`` in all."""
 
     token_ids: list[int]
+    prompt_len: int
+    """Length of the prompt, without the tokens that another replica had generated before a failover."""
     max_len: int
     stop_token_ids: frozenset[int]
     logits_from: int | None
@@ -34,6 +46,8 @@ class Sequence:
     """The sequence only uses cached prefixes of sequences with the same salt."""
     num_cached_tokens: int = 0
     """Number of prompt tokens that were found in the prefix cache."""
+    appended: bool = False
+    """Whether the prompt begins with the whole prompt of the sequence whose slot it has taken over, as after a tool call."""
     last_prefill_step: int = 0
     """The newest step that had a prefill chunk of this sequence. The sequence that has waited longest gets the next chunk."""
 
@@ -62,8 +76,8 @@ class SchedulerOutput:
 
     frees: list[int] = field(default_factory=list)
     """Slots whose KV caches are evicted."""
-    copies: list[tuple[int, int, int]] = field(default_factory=list)
-    """Cached prefixes to copy: source slot, target slot, number of tokens."""
+    copies: list[tuple[int, ...]] = field(default_factory=list)
+    """Cached prefixes to copy: source slot, target slot, number of tokens, and the slot with the state if a snapshot is taken or used."""
     rows: list[tuple[int, int, int]] = field(default_factory=list)
     """Tokens to compute: slot, position, token id."""
     logits: list[LogitsRow] = field(default_factory=list)
@@ -77,6 +91,7 @@ class _Slot:
     seq: Sequence | None = None
     token_ids: list[int] = field(default_factory=list)
     """Tokens of ``seq``, or of the slot's previous sequence."""
+    prompt_len: int = 0
     cache_salt: str = ""
     num_computed_tokens: int = 0
     num_cache_tokens: int = 0
@@ -99,14 +114,15 @@ class Scheduler:
         max_num_seqs: int,
         token_budget: int,
         mixed_token_budget: int,
-        prefix_caching: bool = True,
+        snapshot_slots: range = range(0),
     ) -> None:
-        """``token_budget``: prefill tokens per step; ``mixed_token_budget``: the same for a step in which other sequences decode."""
-        assert max_num_seqs <= len(slots)
+        """``token_budget``: prefill tokens per step; ``mixed_token_budget``: the same for a step in which other sequences decode.
+        ``snapshot_slots``: further slots, for a model with state per sequence and only then."""
+        assert max_num_seqs <= len(slots) <= len(snapshot_slots or slots)
         self._slots = {number: _Slot(number=number) for number in slots}
         self._num_blocks, self._block_size, self._max_num_seqs = num_blocks, block_size, max_num_seqs
         self._token_budget, self._mixed_token_budget = token_budget, mixed_token_budget
-        self._step, self._prefix_caching = 0, prefix_caching
+        self._step, self._stateful, self.snapshots = 0, bool(snapshot_slots), Snapshots(snapshot_slots)
         self.waiting: deque[Sequence] = deque()
         self.running: dict[Sequence, _Slot] = {}
         """The admitted sequences, the oldest first."""
@@ -115,16 +131,19 @@ class Scheduler:
 
     def add(
         self,
-        prompt: Iterable[int],
+        prompt: Collection[int],
         max_len: int,
         stop: Collection[int] = (),
         *,
         logits_from: int | None = None,
         cache_salt: str = "",
+        given: int = 0,
     ) -> Sequence:
-        """Queues a sequence. ``max_len`` is at most :attr:`max_model_len`, and must leave something to compute."""
+        """Queues a sequence. ``max_len`` is at most :attr:`max_model_len`, and must leave something to compute. ``given``: the number of
+        generated tokens with which ``prompt`` ends."""
         seq = Sequence(
             token_ids=[*prompt],
+            prompt_len=len(prompt) - given,
             max_len=max_len,
             stop_token_ids=frozenset(stop),
             logits_from=logits_from,
@@ -173,6 +192,7 @@ class Scheduler:
                 end = min(end, max(slot.num_computed_tokens, seq.logits_from - 1) + _MAX_LOGITS - len(output.logits))
             if end < seq.num_needed_tokens and (aligned := end - end % self._block_size) > slot.num_computed_tokens:
                 end = aligned
+            end = self._plan_snapshots(output, slot, seq, end)
             token_budget -= end - slot.num_computed_tokens
             self._add_rows(output, slot, seq, end)
         assert output.rows or not self.waiting, "a sequence waits for memory that nobody will free"
@@ -249,6 +269,11 @@ class Scheduler:
             slot, prefix = self._allocate(output, self.waiting.popleft(), num_blocks)
             if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
                 seq.num_cached_tokens = prefix
+            if 0 < prefix < slot.num_computed_tokens and self._stateful:
+                output.copies.append(self._copy(slot, slot, prefix))
+            # A prompt's last token may merge with the text that follows.
+            seq.appended = prefix > 0 and self._matched(slot, seq) >= slot.prompt_len - 1
+            slot.prompt_len = seq.prompt_len
             self.running[seq], slot.seq, slot.token_ids, slot.cache_salt = slot, seq, seq.token_ids, seq.cache_salt
             # A slot that is taken over keeps all its blocks until it is written.
             slot.num_computed_tokens, slot.num_blocks = prefix, max(num_blocks, slot.num_blocks)
@@ -263,13 +288,13 @@ class Scheduler:
     def _allocate(self, output: SchedulerOutput, seq: Sequence, num_blocks: int) -> tuple[_Slot, int]:
         """Returns a slot for a sequence, and the length of the prefix that is cached in it. Evicts the least recently used slots."""
         idle = [slot for slot in self._slots.values() if slot.seq is None]
-        source = max(idle, key=lambda slot: self._cached_prefix(slot, seq))
+        source = max(idle, key=lambda slot: (self._cached_prefix(slot, seq), self._matched(slot, seq)))
         prefix = self._cached_prefix(source, seq)
         # The slot with the longest cached prefix is evicted last.
         order = sorted(idle, key=lambda slot: (prefix > 0 and slot is source, slot.released_step))
         # A sequence that continues another one takes its slot over. One that only shares a prefix gets a copy at its first prefill chunk,
         # so that the other one can still be continued.
-        target = source if prefix and source.num_computed_tokens - prefix < self._block_size else order[0]
+        target = source if prefix and self._continues(source, seq) else order[0]
         free = self._blocks_beside(self._slots.values()) + target.num_blocks
         for slot in order:
             if free >= num_blocks:
@@ -284,6 +309,14 @@ class Scheduler:
             return target, prefix
         self._evict(output, target)
         return target, 0
+
+    def _continues(self, slot: _Slot, seq: Sequence) -> bool:
+        """Whether a sequence has nearly all that is of use in a slot. With state per sequence, that is the slot's prompt: no snapshot lies
+        in the response, which the chat template is likely to rewrite."""
+        matched = self._matched(slot, seq)
+        if self._stateful and matched >= slot.prompt_len - _GENERATION_PROMPT_TOKENS:
+            return True
+        return slot.num_computed_tokens - matched < self._block_size
 
     @staticmethod
     def _evict(output: SchedulerOutput, slot: _Slot) -> None:
@@ -302,17 +335,60 @@ class Scheduler:
         if source is not None and (prefix := self._cached_prefix(source, seq)) >= least:
             seq.num_cached_tokens += prefix - slot.num_computed_tokens
             slot.num_computed_tokens = prefix
-            output.copies.append((source.number, slot.number, prefix))
+            output.copies.append(self._copy(source, slot, prefix))
+
+    def _copy(self, source: _Slot, target: _Slot, length: int) -> tuple[int, ...]:
+        """The entry of :attr:`SchedulerOutput.copies` that gives ``target`` a prefix that :meth:`_cached_prefix` has found."""
+        if not self._stateful or length == source.num_computed_tokens:
+            return source.number, target.number, length
+        snapshot = self.snapshots.along(source.cache_salt, source.token_ids[:length])[-1]
+        return source.number, target.number, length, self.snapshots.slots[snapshot]
 
     def _cached_prefix(self, slot: _Slot, seq: Sequence) -> int:
-        """Length of the sequence's prefix that the slot has cached. The prompt's last token is always computed."""
-        if not self._prefix_caching or seq.logits_from is not None or seq.cache_salt != slot.cache_salt:
+        """Length of the sequence's prefix from which it can continue with what the slot has cached."""
+        matched = self._matched(slot, seq)
+        if not self._stateful or matched == slot.num_computed_tokens:
+            return matched
+        return self.snapshots.longest(seq.cache_salt, seq.token_ids[:matched])
+
+    @staticmethod
+    def _matched(slot: _Slot, seq: Sequence) -> int:
+        """Length of the sequence's prefix whose keys and values the slot has. The prompt's last token is always computed."""
+        if seq.logits_from is not None:
             return 0
-        low, high = 0, min(slot.num_computed_tokens, seq.num_needed_tokens - 1)
-        while low < high:
-            middle = (low + high + 1) // 2
-            if slot.token_ids[low:middle] == seq.token_ids[low:middle]:
-                low = middle
-            else:
-                high = middle - 1
-        return low
+        return _common_prefix(slot, seq, min(slot.num_computed_tokens, seq.num_needed_tokens - 1))
+
+    def _plan_snapshots(self, output: SchedulerOutput, slot: _Slot, seq: Sequence, end: int) -> int:
+        """Takes a snapshot if one is due before a prefill chunk. Returns the chunk's ``end``, or an earlier one at which the next is due.
+
+        They are due before the generation prompt, a short message before that, and where the prompt branches off from a known one.
+        """
+        if not self._stateful or seq.logits_from is not None:
+            return end
+        start, last = slot.num_computed_tokens, seq.prompt_len - _GENERATION_PROMPT_TOKENS
+        known: list[_Slot | Snapshot] = [*self._slots.values(), *self.snapshots.slots]
+        for position in sorted({last, last - _MESSAGE_TOKENS, *(_common_prefix(other, seq, last) for other in known)}):
+            if not start <= position < end:
+                continue
+            snapshot = Snapshot(seq.cache_salt, seq.token_ids[:position], seq.appended)
+            gap = position - self.snapshots.longest(seq.cache_salt, snapshot.token_ids)
+            if gap < (1 if position == last else _MIN_SNAPSHOT_TOKENS):
+                continue
+            if position > start:
+                return position
+            recent = sorted(self._slots.values(), key=lambda each: (each.seq is None, -each.released_step))
+            cached = ((each.cache_salt, each.token_ids[: each.num_computed_tokens]) for each in recent)
+            output.copies.append((slot.number, self.snapshots.add(snapshot, cached), 0, slot.number))
+        return end
+
+
+def _common_prefix(other: _Slot | Snapshot, seq: Sequence, most: int) -> int:
+    """The number of first tokens, up to ``most``, that a sequence shares with ``other``; 0 if their salts differ."""
+    low, high = 0, most if other.cache_salt == seq.cache_salt else 0
+    while low < high:
+        middle = (low + high + 1) // 2
+        if other.token_ids[low:middle] == seq.token_ids[low:middle]:
+            low = middle
+        else:
+            high = middle - 1
+    return low

@@ -2,18 +2,52 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from dcnr.config import Limits
+from dcnr.config import LIMITS, Limits
 from dcnr.ids import VNodeId
-from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.kv_cache_support import serving_bytes, state_bytes
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.positions import positions as positions_of
 
 KV_PAGE = 64
 """Positions per page of the KV cache."""
+KV_SLOTS = 2 * LIMITS.max_num_seqs
+"""Slots of the KV cache, unless the model has state per sequence. Half of them keep finished sequences, for prefix caching."""
+TOKENS_PER_SLOT = 1024
+"""Tokens of KV cache for which a model with state per sequence gets a slot. In Qwen3.5, they take a little less memory than its state."""
+ALL_SLOTS_TOKENS = 5 * LIMITS.max_num_seqs // 2 * TOKENS_PER_SLOT
+"""Tokens of KV cache with which such a model has the slots for a full batch and its snapshots."""
+_LEAST_SLOTS = 5
+"""Slots for two sequences and three snapshots."""
+
+
+def state_slots(tokens: int) -> int:
+    """The slots of a model with state per sequence and a KV cache of ``tokens``. So pipeline stages agree without being told."""
+    return max(_LEAST_SLOTS, min(tokens, ALL_SLOTS_TOKENS) // TOKENS_PER_SLOT)
+
+
+@dataclass(frozen=True, slots=True)
+class CacheCost:
+    """The bytes of KV cache for each token, and of state per sequence for each slot."""
+
+    position: int
+    sequence: int
+
+    def bytes(self, tokens: int) -> int:
+        """The size of a KV cache for ``tokens``, with the state of its slots."""
+        return max(self.position, 1) * tokens + self.sequence * state_slots(tokens)
+
+    def tokens(self, size_bytes: int) -> int:
+        """The capacity of the largest KV cache that fits into ``size_bytes``."""
+        return bisect_right(range(1, size_bytes + 1), size_bytes, key=self.bytes)
+
+
+def cache_cost(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> CacheCost:
+    return CacheCost(*(state_bytes(network, precision, per, vnodes) for per in ("token", "sequence")))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,10 +56,9 @@ class InferenceMemory:
 
     fixed: int
     """Bytes that a replica needs besides its KV cache: for the weights, the interpreter and its libraries."""
-    position: int
-    """Bytes of KV cache per token."""
+    cache: CacheCost
     least: int
-    """Minimum bytes of KV cache: with less, a PNode does not serve the model."""
+    """Minimum bytes of KV cache, which includes any state per sequence: with less, a PNode does not serve the model."""
     most: int
     """Bytes of KV cache beyond which more is of little use."""
     declared: int
@@ -42,7 +75,7 @@ class InferenceMemory:
 
         Beyond the declared length, a sequence gets at most half of the KV cache, so that it does not block all others.
         """
-        pages = self.cache_bytes(free_bytes) // self.position // KV_PAGE
+        pages = self.cache.tokens(self.cache_bytes(free_bytes)) // KV_PAGE
         return min(self.longest, max(pages // 2 * KV_PAGE, min(self.declared, pages * KV_PAGE)))
 
 
@@ -56,18 +89,20 @@ def memory(
 ) -> InferenceMemory:
     """Estimates the memory to serve ``vnodes`` (``None`` = all) of a rewritten model. ``positions``: the fixed KV cache size of a pipeline
     stage, in tokens. ``context``: the longest sequence; 0 = as the model allows."""
-    weights, position = serving_bytes(network, precision, vnodes)
-    position, declared, longest = max(position, 1), declared_length(network.definition), context or max_context(network)
+    weights, cache = serving_bytes(network, precision, vnodes)[0], cache_cost(network, precision, vnodes)
+    declared, longest = declared_length(network.definition), context or max_context(network)
     if positions:
         least = most = positions
     else:
         least = 2 * kv_capacity(min(declared, limits.serving_positions_least))
         most = max(least + limits.max_num_seqs * kv_capacity(declared), 2 * kv_capacity(longest))
+        if cache.sequence:
+            most = max(most, ALL_SLOTS_TOKENS)
     return InferenceMemory(
         fixed=limits.serving_overhead_bytes + weights,
-        position=position,
-        least=position * least,
-        most=position * most,
+        cache=cache,
+        least=cache.bytes(least),
+        most=cache.bytes(most),
         declared=declared,
         longest=longest,
     )

@@ -6,15 +6,11 @@ import math
 from collections.abc import Collection, Iterable, Sequence
 from itertools import groupby
 
-from dcnr.config import LIMITS
 from dcnr.ids import VNodeId
 from dcnr.model.declarations import BASE_KERNELS, StateSpec
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import DEFAULT_FORMAT, GGUF_FORMAT, WEIGHT_FORMATS
-
-KV_SLOTS = 2 * LIMITS.max_num_seqs
-"""Slots of the KV cache. Half of them keep finished sequences, for prefix caching."""
 
 
 def why_no_kv_cache(network: Network) -> str:
@@ -78,14 +74,13 @@ def precision_for(network: Network, asked: str = "") -> str:
 
 
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
-    """Returns the bytes of the weights and per-sequence state of served ``vnodes`` (``None`` = all), and of their KV cache per token.
+    """Returns the bytes of the weights of served ``vnodes`` (``None`` = all), and of their KV cache per token.
 
     ``network``: the model as rewritten for serving. ``precision``: the name of a weight format.
     """
     format = WEIGHT_FORMATS[precision]
     sizes: dict[tuple[VNodeId, tuple[str, ...], bool], int] = {}
-    state_bytes = {"token": 0, "sequence": 0}
-    for vnode in network.upstream([network.results[0].node_id]) if vnodes is None else vnodes:
+    for vnode in _served(network, vnodes):
         info = network.vnodes[vnode]
         kind = CATALOGUE[info.node.type]
         specs = {spec.name: (vnode, spec) for spec in info.parameters}
@@ -97,6 +92,15 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
                 rows, width = sum(spec.shape[0] for _, spec in parts), parts[0][1].shape[1]
                 sizes[parts[0][0], names, True] = format.matrix_bytes(rows, width, parts[0][1].tensor_type)
         sizes[vnode, tuple(specs), False] = 4 * sum(spec.elements for _, spec in specs.values())
-        for state in state_of(info):
-            state_bytes[state.per] += math.prod(state.shape) * (format.activation_bytes if state.quantized else 4)
-    return sum(sizes.values()) + KV_SLOTS * state_bytes["sequence"], state_bytes["token"]
+    return sum(sizes.values()), state_bytes(network, precision, "token", vnodes)
+
+
+def state_bytes(network: Network, precision: str, per: str, vnodes: Collection[VNodeId] | None = None) -> int:
+    """Returns the bytes that served ``vnodes`` (``None`` = all) keep between decoding steps ``per`` token or sequence."""
+    specs = (spec for vnode in _served(network, vnodes) for spec in state_of(network.vnodes[vnode]) if spec.per == per)
+    activation_bytes = WEIGHT_FORMATS[precision].activation_bytes
+    return sum(math.prod(spec.shape) * (activation_bytes if spec.quantized else 4) for spec in specs)
+
+
+def _served(network: Network, vnodes: Collection[VNodeId] | None) -> Collection[VNodeId]:
+    return network.upstream([network.results[0].node_id]) if vnodes is None else vnodes

@@ -131,6 +131,8 @@ class Replica:
     """The PNodes of all stages, in order."""
     context: int
     """Longest sequence that the replica serves, in tokens: an estimate until its PNode has reported it."""
+    positions: int = 0
+    """The KV cache of each pipeline stage, in tokens."""
     token: str
     begun_at: Instant
     asked_at: Instant
@@ -427,6 +429,7 @@ class ReplicaSet:
             parts=parts,
             hosts=hosts,
             context=context,
+            positions=candidate.positions if isinstance(candidate, Split) else 0,
             token=effects.draw_key(),
             begun_at=effects.now,
             asked_at=effects.now,
@@ -464,7 +467,7 @@ class ReplicaSet:
                 tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
                 name=weights.name,
                 parts=replica.parts,
-                positions=len(replica.parts) * weights.layout.capacity(replica.context) if replica.parts else 0,
+                positions=replica.positions,
                 context=replica.context if replica.parts else weights.need.memory.longest,
                 # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
                 threads=effects.nodes[host].capabilities.threads if self.batch_replicas else 0,

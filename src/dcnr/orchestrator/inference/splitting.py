@@ -10,8 +10,8 @@ from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.inference_memory import KV_PAGE, kv_capacity
-from dcnr.model.kv_cache_support import serving_bytes
+from dcnr.model.inference_memory import ALL_SLOTS_TOKENS, KV_PAGE, TOKENS_PER_SLOT, CacheCost, kv_capacity
+from dcnr.model.kv_cache_support import serving_bytes, state_bytes
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
@@ -23,6 +23,8 @@ from dcnr.protocol import messages as m
 
 _TRIED: Final = 16
 """Number of PNodes, those with most memory, that are tried as the first stage."""
+_ENGINE_SLOTS: Final = 3
+"""Least slots for each engine of a model with state per sequence: for one sequence and two snapshots."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +42,8 @@ class ModelLayout:
     """Prefix sums of the part of ``weights`` that unmerged adapters take."""
     position: tuple[int, ...]
     """Prefix sums of the VNodes' KV cache per token, in bytes."""
+    sequence: tuple[int, ...]
+    """Prefix sums of the VNodes' state per sequence, in bytes."""
     declared: int
     """The model's declared input length, in tokens."""
     row_bytes: int
@@ -53,16 +57,19 @@ class ModelLayout:
 
     def cached(self, parts: int, limits: Limits) -> int:
         """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage."""
-        return (parts + (not self.paged)) * self.capacity(min(self.declared, limits.serving_positions_least))
+        tokens = (parts + (not self.paged)) * self.capacity(min(self.declared, limits.serving_positions_least))
+        return max(tokens, parts * _ENGINE_SLOTS * TOKENS_PER_SLOT) if self.sequence[-1] else tokens
 
     def context(self, parts: int, cached: int) -> int:
         """The longest sequence for which each of ``parts`` stages has room in a KV cache of ``cached`` tokens."""
         return cached // parts // KV_PAGE * KV_PAGE if self.paged else ((cached // (parts + 1) - 128) * 8 + 7) // 9
 
+    def cache(self, first: int, last: int) -> CacheCost:
+        return CacheCost(self.position[last] - self.position[first], self.sequence[last] - self.sequence[first])
+
     def size(self, first: int, last: int, cached: int) -> int:
         """Bytes that a stage needs at most, without the overhead of a process."""
-        position = max(self.position[last] - self.position[first], 1)
-        return self.weights[last] - self.weights[first] + position * cached
+        return self.weights[last] - self.weights[first] + self.cache(first, last).bytes(cached)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +78,8 @@ class Split:
 
     parts: tuple[m.ModelPart, ...]
     context: int
+    positions: int
+    """The KV cache of each stage, in tokens."""
 
 
 def layout_of(network: Network, precision: str, trained: Network | None = None) -> ModelLayout:
@@ -91,6 +100,7 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
         active=tuple(accumulate((shares[v] * size for v, size in zip(vnodes, weights, strict=True)), initial=0.0)),
         adapters=tuple(accumulate(adapters, initial=0)),
         position=tuple(accumulate((position for _, position in sizes), initial=0)),
+        sequence=tuple(accumulate((state_bytes(network, precision, "sequence", (v,)) for v in vnodes), initial=0)),
         declared=declared_length(network.definition),
         paged=WEIGHT_FORMATS[precision].always_paged,
     )
@@ -213,14 +223,18 @@ def _split(
 ) -> Split:
     """The stages that end at ``ends``, on PNodes with this much memory for them."""
     cached = layout.cached(len(rooms), effects.limits)
-    parts, context = [], min(need.longest_on(effects.nodes[peer]) for peer in rooms)
+    parts, capacities = [], []
     for peer, first, last in zip(rooms, (0, *ends), ends, strict=False):
         parts.append(m.ModelPart(host=effects.nodes.neighbour(peer), vnodes=layout.vnodes[first:last]))
         # Half of what exceeds the minimum stays free for training.
         spare_bytes = (rooms[peer] - layout.size(first, last, cached)) // 2
-        more = spare_bytes // max(layout.position[last] - layout.position[first], 1)
-        context = min(context, layout.context(len(rooms), cached + more))
-    return Split(parts=tuple(parts), context=context)
+        cache = layout.cache(first, last)
+        capacities.append(cache.tokens(cache.bytes(cached) + spare_bytes))
+    context = min(layout.context(len(rooms), min(capacities)), *(need.longest_on(effects.nodes[p]) for p in rooms))
+    positions = len(rooms) * layout.capacity(context)
+    if layout.sequence[-1]:  # The number of slots follows from the KV cache, however short the context is.
+        positions = max(positions, min(*capacities, ALL_SLOTS_TOKENS))
+    return Split(parts=tuple(parts), context=context, positions=positions)
 
 
 def _stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:
