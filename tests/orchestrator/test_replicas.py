@@ -830,6 +830,27 @@ def test_only_the_pnode_that_replaces_a_lost_stage_gets_other_weights(ends: bool
     assert weights() == ({"d": before["a"], "b": before["b"]} if ends else {"c": before["a"], "d": before["b"]})
 
 
+@pytest.mark.parametrize("change", ["", "lease", "stage", "weights"])
+def test_the_next_client_of_a_split_model_gets_its_running_stages_or_equal_ones(change: str) -> None:
+    network = analyse(gpt(layers=4, dim=8, heads=2, vocab=90, context=40).definition())
+    bench, whole = Bench(network=network), memory(network, "int8", LIMITS)
+    peers = [bench.join(name, memory_bytes=whole.fixed + whole.least - 1) for name in "ab"]
+    bench.follow()
+    for peer in peers:
+        bench.report(peer)
+    (before,) = bench.asked[peers[0]].values()
+    bench.models.gone(1)
+    bench.join("faster", 99.0, memory_bytes=whole.fixed + whole.least - 1)
+    bench.wait(LIMITS.serving_ttl_s - 5 if change == "lease" else 60)
+    bench.step += change == "weights"
+    if change == "stage":
+        bench.effects.nodes[peers[1]].servings = ()
+    bench.follow(2)
+    (after,) = bench.asked[peers[0]].values()
+    assert (bench.serving(), after.parts) == (peers, before.parts)
+    assert (after.serving == before.serving) == (bench.ready(2) == ["a"]) == (not change)
+
+
 def test_a_pnode_with_too_little_memory_for_a_served_model_is_told_so() -> None:
     bench = Bench()
     peers = bench.join("small", memory_bytes=1), bench.join("large")

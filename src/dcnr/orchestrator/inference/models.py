@@ -19,7 +19,7 @@ from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.precision import default_precision
-from dcnr.orchestrator.inference.replicas import ModelVersion, Replica, ReplicaSet
+from dcnr.orchestrator.inference.replicas import FormerSplit, ModelVersion, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
@@ -53,6 +53,7 @@ class ServedModels:
         self._subscriptions: dict[tuple[str, str], _Subscription] = {}
         self._served: dict[str, ReplicaSet] = {}
         """Replica sets by the id of their model version. Several names may mean the same release or checkpoint."""
+        self._former: dict[str, FormerSplit] = {}
         self._timer_set = False
         """Whether the next regular :meth:`reconcile` is scheduled."""
         self._resolving: set[int] = set()
@@ -129,7 +130,9 @@ class ServedModels:
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
-            self._served[weights.id] = ReplicaSet(effects=self._effects, weights=weights, others=self._served.values())
+            self._served[weights.id] = ReplicaSet(
+                effects=self._effects, weights=weights, others=self._served.values(), former=self._former
+            )
         return self._served[weights.id]
 
     def _forget_unused(self, leave: Callable[[ReplicaSet], None]) -> None:

@@ -149,6 +149,21 @@ class Replica:
         return 0 if self.state is None else self.state.open + self.state.waiting
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FormerSplit:
+    """A split replica that is in no set any more. Its PNodes still have the weights of their stages on disk."""
+
+    replica: Replica
+    left_at: Instant
+    running: str = ""
+    """Id of the model version that its stages go on serving until their leases expire; '' = they were told to end."""
+
+    def stages(self, effects: Effects) -> list[str]:
+        """The states of the stages that PNodes still report."""
+        nodes = filter(None, map(effects.nodes.usable, self.replica.hosts))
+        return [one.state for node in nodes for one in node.servings if one.serving == self.replica.serving]
+
+
 def _capacity(replicas: Iterable[Replica]) -> int:
     """Number of requests that the replicas can run at once."""
     return sum(replica.state.slots for replica in replicas if replica.state)
@@ -162,6 +177,8 @@ class ReplicaSet:
     weights: ModelVersion
     others: Collection[ReplicaSet] = ()
     """A live view of the orchestrator's replica sets."""
+    former: dict[str, FormerSplit] = field(default_factory=dict)
+    """The orchestrator's last split replica of each model and precision."""
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     reason: str = ""
     """The reason why no further replica could be added."""
@@ -177,13 +194,28 @@ class ReplicaSet:
     """The last time at which no replica was surplus. The slowest one is ended when this is ``serving_ttl_s`` ago."""
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
-    _last_split: tuple[Replica, Instant] | None = None
-    """The split replica that has ended last, and when. Its PNodes still have the weights of their stages on disk."""
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
         if (session := self.weights.source.session) is not None:
             session.commits.held.append(self.weights.step)
+        if (former := self.former.get(self.weights.need.model)) is not None and former.running:
+            self._resume(former)
+
+    def _resume(self, former: FormerSplit) -> None:
+        """Takes over the stages that the last client has left running, or ends them, because they have the memory for new ones."""
+        replica, limits = former.replica, self.effects.limits
+        # A stage that started again by itself would lack what the others have in their KV caches.
+        leased = self.effects.now - replica.asked_at < limits.serving_ttl_s - limits.stage_silence_s
+        if (
+            leased
+            and former.running == self.weights.id
+            and former.stages(self.effects) == ["ready"] * len(replica.parts)
+        ):
+            self.replicas[replica.parts[0].host.peer] = replica
+            del self.former[self.weights.need.model]
+        else:
+            self._end(replica)
 
     @property
     def sufficient(self) -> bool:
@@ -217,6 +249,9 @@ class ReplicaSet:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
         if (session := self.weights.source.session) is not None:
             session.commits.held.remove(self.weights.step)
+        if split := next((replica for replica in self.replicas.values() if replica.parts), None):
+            left = FormerSplit(replica=split, left_at=self.effects.now, running=self.weights.id)
+            self.former[self.weights.need.model] = left
 
     def end(self, reason: str = "newer weights are ready") -> None:
         """Ends all replicas. Their open requests are finished."""
@@ -401,15 +436,13 @@ class ReplicaSet:
 
     def _split_as_before(self, omitted: Mapping[PeerId, str]) -> Split | str | None:
         """The stages of the split replica that has ended last, or the reason to wait while their memory is being freed."""
-        if self._last_split is None:
+        need, effects = self.weights.need, self.effects
+        if (former := self.former.get(need.model)) is None:
             return None
-        (ended, at), effects = self._last_split, self.effects
-        if split := same_stages(ended.parts, self.weights.layout, self.weights.need, effects, omitted):
+        if split := same_stages(former.replica.parts, self.weights.layout, need, effects, omitted):
             return split
-        states = (state for node in filter(None, map(effects.nodes.usable, ended.hosts)) for state in node.servings)
-        if effects.now - at < effects.limits.stage_silence_s and any(one.serving == ended.serving for one in states):
-            return "the pipeline stages of the last replica are still ending"
-        return None
+        ending = effects.now - former.left_at < effects.limits.stage_silence_s and former.stages(effects)
+        return "the pipeline stages of the last replica are still ending" if ending else None
 
     def _add(self, candidate: Node | Split) -> None:
         effects = self.effects
@@ -480,6 +513,6 @@ class ReplicaSet:
 
     def _end(self, replica: Replica) -> None:
         if replica.parts:
-            self._last_split = replica, self.effects.now
+            self.former[self.weights.need.model] = FormerSplit(replica=replica, left_at=self.effects.now)
         for host in replica.hosts:
             self.effects.send(host, m.EndServing(serving=replica.serving))
