@@ -1,4 +1,4 @@
-"""Own chat templates in the forms of Qwen3.5, Gemma 4 and SmolLM3. Like those, they render an earlier answer unlike its prompt."""
+"""Own chat templates in the forms of Qwen3.5, Gemma 4, SmolLM3 and Ministral 3. Most render an earlier answer unlike its prompt."""
 
 QWEN3_5_SPECIAL = ("<|im_start|>", "<|im_end|>")
 QWEN3_5_MARKERS = ("<think>", "</think>", "<tool_call>", "</tool_call>", "<tool_response>", "</tool_response>")
@@ -36,11 +36,12 @@ GEMMA4 = (
     "{% for tool in tools or [] %}<|tool>{{ write(tool.function) }}<tool|>{% endfor %}{{ '<turn|>\\n' }}{% endif %}"
     "{% for m in messages %}{% if m.role == 'tool' %}<|tool_response>{{ write(m.content) }}<tool_response|>"
     "{{ '<turn|>\\n' if not loop.last and loop.nextitem.role == 'user' }}{% else %}"
-    "{% if loop.first or loop.previtem.role != 'tool' or m.role == 'user' %}"
+    "{% if loop.first or loop.previtem.role not in ('tool', 'assistant') or m.role == 'user' %}"
     "{{ '<|turn>' + m.role | replace('assistant', 'model') + '\\n' }}{% endif %}"
     "{% if m.reasoning_content and loop.index0 > last.question %}{{ '<|channel>thought\\n' + m.reasoning_content + '\\n<channel|>' }}{% endif %}"
     "{% for call in m.tool_calls %}<|tool_call>call:{{ call.function.name }}{{ write(call.function.arguments) }}<tool_call|>{% endfor %}"
-    "{{ m.content | trim }}{{ '<turn|>\\n' if not m.tool_calls else '<|tool_response>' if loop.last }}{% endif %}{% endfor %}"
+    "{{ m.content | trim }}{% if m.tool_calls %}{{ '<|tool_response>' if loop.last }}"
+    "{% elif m.role != 'assistant' or loop.last or loop.nextitem.role != 'assistant' %}{{ '<turn|>\\n' }}{% endif %}{% endif %}{% endfor %}"
     "{% if add_generation_prompt and messages[-1].role != 'tool' %}"
     "{{ '<|turn>model\\n' }}{{ '<|channel>thought\\n<channel|>' if not enable_thinking }}"
     "{% elif add_generation_prompt and enable_thinking %}{{ '<|channel>thought\\n' }}{% endif %}"
@@ -54,6 +55,15 @@ SMOLLM3 = (
     "{% if xml_tools %}{% for tool in xml_tools %}{{ tool | string }}{% endfor %}"
     """{{ ' Call them so: <tool_call>\\n{"name": NAME, "arguments": OBJECT}\\n</tool_call>' }}{% endif %}{{ '<|im_end|>\\n' }}"""
     "{% for m in messages %}{{ opening if m.role == 'assistant' else '<|im_start|>' + m.role | replace('tool', 'user') + '\\n' }}"
-    "{{ m.content + '<|im_end|>\\n' }}{% endfor %}{{ opening if add_generation_prompt }}"
+    "{{ m.content.replace('/no_think', '') + '<|im_end|>\\n' }}{% endfor %}{{ opening if add_generation_prompt }}"
 )
 """It reads tools as ``xml_tools`` and describes their calls, but renders neither the calls nor the reasoning of a message."""
+
+MINISTRAL3 = (
+    "{{ bos_token }}{% if tools %}{{ tools | tojson }}{% endif %}{% for m in messages %}{% if m.role == 'assistant' %}"
+    "{% for part in ([{'type': 'text', 'text': m.content}] if m.content is string else m.content) %}"
+    "{{ '[THINK]' + part.thinking + '[/THINK]' if part['type'] == 'thinking' else part.text }}{% endfor %}"
+    "{% for call in m.tool_calls %}[TOOL_CALLS]{{ call.function.name }}[ARGS]{{ call.function.arguments | tojson }}{% endfor %}"
+    "{{ eos_token }}{% else %}[INST]{{ m.content }}[/INST]{% endif %}{% endfor %}"
+)
+"""It has no switch for reasoning, and reads that of an earlier answer as a part of its content."""

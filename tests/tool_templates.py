@@ -1,6 +1,9 @@
 """Small chat templates with tools, one in the form of each supported call format."""
 
+from functools import cache
+
 from dcnr.inference.chat.call_probe import PROBES, recognized
+from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.rendering import render
 
 _TURN = "{{ '<|im_start|>' + m.role + '\\n' + m.content }}"
@@ -53,9 +56,12 @@ TEMPLATES = {
 }
 
 
+@cache
 def call_format(template):
     """The result of the probe, without a sandbox process."""
-    return recognized(*(render(template, dict(probe), 10**6).get("text", "") for probe in PROBES))
+    return recognized(
+        *(render(template, template_inputs(template, None, probe), 10**6).get("text", "") for probe in PROBES)
+    )
 
 
 WEATHER = {

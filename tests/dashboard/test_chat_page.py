@@ -4,6 +4,8 @@ import asyncio
 
 from dcnr.gateway.ports import ServingState
 from tests.dashboard.browser import browser, shows
+from tests.family_templates import QWEN3_5
+from tests.gateway.scripted import Scripted
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 
@@ -97,3 +99,25 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
         assert await page.locator(".chats button:first-child").all_inner_texts() == ["other", "edited"]
         await page.get_by_role("button", name="edited", exact=True).click()
         await shows(page, "again")
+
+
+async def test_thinking_is_off_until_its_switch_is_on_which_only_some_models_have():
+    model = Scripted(script=["At once.", "Let me see.\n</think>\n\nAfter all."], chat_template=QWEN3_5)
+
+    async def say(text, answer):
+        await page.get_by_label("Your message").fill(text)
+        await page.keyboard.press("Enter")
+        await shows(page, answer)
+        await page.get_by_role("button", name="Send").wait_for()
+
+    async with served(model, KEYED, Watched(), Orchestrator()) as url, browser() as page:
+        await page.goto(f"{url}/#key={ANA}")
+        await say("one", "At once.")
+        await page.get_by_label("Think").check()
+        await say("two", "After all.")
+        assert [prompt.rpartition("<think>")[2] for prompt in model.prompts] == ["\n\n</think>\n\n", "\n"]
+        assert await page.locator(".reasoning p").all_text_contents() == ["Let me see."]
+        model.chat_template, model.serving = "no switch", ServingState(name="plain-v1")
+        await page.reload()
+        await shows(page, "plain-v1")
+        assert await page.get_by_label("Think").count() == 0

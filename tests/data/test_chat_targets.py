@@ -77,7 +77,10 @@ def _without_sandbox(monkeypatch):
     """Renders in this process: starting a sandbox for each of hundreds of datasets would take most of the time."""
 
     async def render_all(self, template, inputs, unix_s=None):
-        replies = (render(template or PLAIN, dict(variables), 10**6, unix_s) for variables in inputs)
+        replies = (
+            render(template or PLAIN, {"add_generation_prompt": True, **variables}, 10**6, unix_s)
+            for variables in inputs
+        )
         return [UsageError(reply["error"]) if "error" in reply else reply["text"] for reply in replies]
 
     monkeypatch.setattr(ChatTemplates, "render_all", render_all)
@@ -220,6 +223,8 @@ def test_a_prompt_is_that_of_serving_with_its_system_messages_joined(form):
         "add_generation_prompt": True,
         "bos_token": "<s>",
         "eos_token": "</s>",
+        # The form of Qwen3 learns the empty reasoning of this prompt as a part of its answer.
+        **({} if form == "qwen3 with tools" else {"enable_thinking": False}),
     }
     prompt = decoded(load_tokenizer(tokenizer_data(False)), example.tokens[: example.mask.index(True)])
     assert prompt == render(template or PLAIN, variables, 9999)["text"]

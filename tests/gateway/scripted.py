@@ -4,6 +4,7 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.errors import UsageError
 from dcnr.gateway.ports import Prompt
+from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import with_template_ids
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
@@ -28,7 +29,10 @@ class Scripted(Model):
 
     async def conversation(self, messages, variables):
         messages = with_template_ids(messages, await self.call_format())
-        result = render(self.chat_template, {"add_generation_prompt": True, **variables, "messages": messages}, 10**6)
+        variables = {"add_generation_prompt": True, **variables, "messages": messages}
+        result = render(
+            self.chat_template, template_inputs(self.chat_template, await self.call_format(), variables), 10**6
+        )
         if "error" in result:
             raise UsageError(result["error"])
         self.prompts.append(result["text"])

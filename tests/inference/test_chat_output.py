@@ -17,12 +17,14 @@ from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from tests import small_qwen3
+from tests.family_templates import GEMMA4, GEMMA4_MARKERS, QWEN3_5
 from tests.schemas import validate
 from tests.tool_templates import HERMES, TEMPLATES, WEATHER, call_format
 
 THINK = ("<think>", "</think>")
-MARKERS = [*THINK, "<tool_call>", "</tool_call>", "[TOOL_CALLS]", "[ARGS]"]
-TOKENS = [*(bytes([byte]) for byte in range(256)), *map(str.encode, MARKERS), b"<|end|>"]
+CHANNEL = ("<|channel>thought", "<channel|>")
+MARKERS = [*THINK, "<tool_call>", "</tool_call>", "[TOOL_CALLS]", "[ARGS]", *GEMMA4_MARKERS]
+TOKENS = [*(bytes([byte]) for byte in range(256)), *map(str.encode, MARKERS), b"\n</parameter>\n", b"<|end|>"]
 END = len(TOKENS) - 1
 SCHEMAS = {"weather": WEATHER, "clock": {"type": "object", "additionalProperties": False}}
 CONTENT = {"type": "object", "properties": {"a": {"enum": ["<tool_call>", "</think>"]}}, "additionalProperties": False}
@@ -64,7 +66,7 @@ def encoded(text):
 
 
 def test_each_template_has_its_own_format():
-    assert {call_format(template) for template in TEMPLATES.values()} == set(CALL_FORMATS)
+    assert {call_format(template) for template in (*TEMPLATES.values(), QWEN3_5, GEMMA4)} == set(CALL_FORMATS)
     assert call_format(small_qwen3.TEMPLATE) is None
     assert call_format(HERMES.replace('{"name": "', "<function=")) is None
     assert call_format(TEMPLATES["hermes 3"]) == call_format(HERMES)
@@ -94,7 +96,9 @@ def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(famil
 
 @pytest.mark.trial
 @pytest.mark.parametrize("special", [False, True])
-@pytest.mark.parametrize("reasoning", [None, THINK, ("", THINK[1])], ids=["plain", "may think", "thinks"])
+@pytest.mark.parametrize(
+    "reasoning", [None, THINK, ("", THINK[1]), CHANNEL], ids=["plain", "may think", "thinks", "channel"]
+)
 @pytest.mark.parametrize("calls", [*CALL_FORMATS, PLAIN_CALL], ids=lambda one: one.name)
 def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special):
     draw = random.Random(0)
@@ -111,7 +115,7 @@ def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special
             kept = (
                 token
                 for token in tokens[1:-1]
-                if not special or token < 256 or TOKENS[token].decode() in output.markers
+                if token not in vocabulary_of(special)[0] or TOKENS[token].decode() in output.markers
             )
             text = b"".join(TOKENS[token] for token in kept).decode()
             found = parsed(output, text)

@@ -66,6 +66,7 @@ def chat(
     with running_network(network, "this conversation") as address:
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
+        from dcnr.inference.chat.output import has_thinking_switch
         from dcnr.roles.client import connect
 
         with connect(address) as net:
@@ -78,10 +79,11 @@ def chat(
             think=think,
         )
         with _conversation(address, target, settings) as (loop, conversation):
-            if not loop.run(conversation.model()).chat_template:
+            if not (template := loop.run(conversation.model()).chat_template):
                 warn(f"{target} has no chat template, so it was probably not trained for conversations")
             if sys.stdin.isatty():
-                warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends")
+                switch = ". Thinking is off: --think turns it on" * (has_thinking_switch(template) and not think)
+                warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends{switch}")
             Terminal(loop, conversation).talk()
 
 

@@ -127,7 +127,9 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
-        prompts = [await read_conversation(Fields({"messages": messages}), model, gateway.limits) for model in models]
+        # People judge the models as the chat page asks them, and as their corrections were trained.
+        asked = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}})
+        prompts = [await read_conversation(asked, model, gateway.limits) for model in models]
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)

@@ -13,6 +13,7 @@ from dcnr.errors import InvalidData, Refused
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
+from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
@@ -82,6 +83,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "progress": serving.progress,
         "reason": serving.reason,
         "queue": people_of(request).queue.waiting,
+        "thinking_switch": has_thinking_switch(model.chat_template),
     }
 
 

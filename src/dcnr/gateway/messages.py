@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -12,7 +13,7 @@ from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.tools import read_call, template_tools
 from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS
-from dcnr.inference.chat.tools import reads_tools, writes_calls
+from dcnr.inference.chat.tools import reads_tools, shows_calls
 
 Message = dict[str, Any]
 """A message as chat templates read it."""
@@ -44,9 +45,9 @@ async def read_conversation(
     else:
         if not any_length:
             check_length(name, len(given), model.context)
-        messages = []
+        messages, with_calls = [], shows_calls(model.chat_template, await model.call_format())
         for item in fields.objects(name, len(given)):
-            _add_item(messages, item, model.chat_template)
+            _add_item(messages, item, with_calls=with_calls)
     if name == "input":  # Reasoning that was cut off has no message.
         messages = [one for one in messages if one["content"] or "tool_calls" in one or REASONING_KEYS[0] not in one]
     if name == "input" and (instructions := fields.text("instructions")):
@@ -77,7 +78,7 @@ def _read_variables(fields: Fields, template: str) -> dict[str, Any]:
     owner, name = (fields.fields("reasoning"), "effort") if nested else (fields, "reasoning_effort")
     if owner.text(name):
         effort = owner.choice(name, _REASONING_EFFORTS)
-        switches = {"reasoning_effort": effort, "enable_thinking": effort != "none"}
+        switches = {"reasoning_effort": _nearest_effort(effort, template), "enable_thinking": effort != "none"}
         if not any(switch in template for switch in switches) and (effort != "none" or "think" in template):
             raise owner.refused(name, "this model's chat template has no switch for reasoning. Leave it out")
         variables |= switches
@@ -87,7 +88,17 @@ def _read_variables(fields: Fields, template: str) -> dict[str, Any]:
     return variables
 
 
-def _add_item(messages: list[Message], item: Fields, template: str) -> None:
+def _nearest_effort(effort: str, template: str) -> str:
+    """Rounds an effort up, or else down, to one that a template accepts. That of Qwen3.8 refuses ``high``, which clients often send."""
+    check = re.search(r"reasoning_effort not in [(\[]([^)\]]*)", template)
+    accepted = re.findall(r"\w+", check[1]) if check and effort != "none" else []
+    rank = _REASONING_EFFORTS.index(effort)
+    return next(
+        (one for one in (*_REASONING_EFFORTS[rank:], *_REASONING_EFFORTS[rank:0:-1]) if one in accepted), effort
+    )
+
+
+def _add_item(messages: list[Message], item: Fields, *, with_calls: bool) -> None:
     """Appends a message or an item. The Responses API has separate items for the reasoning, the text and the calls of one message."""
     kind = item.text("type", "message")
     last = messages[-1] if messages and messages[-1]["role"] == "assistant" else {}
@@ -109,7 +120,7 @@ def _add_item(messages: list[Message], item: Fields, template: str) -> None:
         raise item.refused(
             "type", f"found {kind[:40]!r}, but this gateway stores and executes nothing: it supports {supported}"
         )
-    if (message["role"] == "tool" or "tool_calls" in message) and not writes_calls(template):
+    if (message["role"] == "tool" or "tool_calls" in message) and not with_calls:
         raise item.refused(
             field, "this model's chat template has no tools, so it cannot show the model calls or their results"
         )

@@ -103,6 +103,7 @@ def _read_structure(
             output,
             calls=_call_format(fields, model, native.calls, content, forced=mode != "auto"),
             tools=tools,
+            declared={name: tool.parameters for name, tool in chosen.items() if tools[name] == _OBJECT},
             call_required=mode != "auto",
             parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
         )
@@ -138,7 +139,9 @@ async def compiled(
 
 def _with_schemas(structure: Structure, model: TextModel, arguments: Mapping[str, Schema]) -> Structure:
     """Returns a structure in which some tools, given by their names, have other schemas."""
-    output = replace(structure.output, tools={**structure.output.tools, **arguments})
+    declared = {name: structure.tools[name].parameters for name, schema in arguments.items() if schema == _OBJECT}
+    output = structure.output
+    output = replace(output, tools={**output.tools, **arguments}, declared={**output.declared, **declared})
     schemas = {**structure.schemas, **{structure.tools[name].field: schema for name, schema in arguments.items()}}
     return replace(structure, output=output, schemas=schemas, grammar=grammar_of(output, model.tokenizer.special))
 

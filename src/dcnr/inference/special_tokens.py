@@ -16,8 +16,9 @@ END_OF_TEXT = (
     *("<\uff5cend\u2581of\u2581sentence\uff5c>", "<|im_end|>", "<|eot_id|>", "[SEP]", "<sep>"),
 )
 """Names of the token that ends a document in published tokenizers, the most specific first."""
-END_OF_TURN = ("<|im_end|>", "<|eot_id|>", "<|eom_id|>", "<end_of_turn>")
-"""Names of the token that ends a message in published chat templates. A fine-tuned base model often names it nowhere else."""
+END_OF_TURN = ("<|im_end|>", "<|eot_id|>", "<|eom_id|>", "<end_of_turn>", "<turn|>", "<|tool_response>")
+"""Names of the token that ends a message in published chat templates. A fine-tuned base model often names it nowhere else.
+Gemma 4 ends a message with calls by beginning their results."""
 _BYTE_FF = {"ByteLevel": "\xff", "ByteFallback": "<0xFF>"}
 """Spelling of the token for the byte 0xFF, by the tokenizer's decoder type. UTF-8 never has it, so it can separate documents."""
 

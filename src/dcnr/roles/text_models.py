@@ -18,6 +18,7 @@ from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
+from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
 from dcnr.inference.chat.tools import CallFormat, with_template_ids
 from dcnr.inference.outputs import TokenChunk
@@ -138,9 +139,10 @@ class TextModel(ChatFormat):
         return await self.templates.call_format(self.chat_template, self.named)
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        messages = with_template_ids(messages, await self.call_format())
-        messages, variables = await asyncio.to_thread(self.escaped, [messages, variables])
-        text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
+        calls = await self.call_format()
+        escaped = await asyncio.to_thread(self.escaped, {**variables, "messages": with_template_ids(messages, calls)})
+        inputs = template_inputs(self.chat_template, calls, {**self.named, **escaped})
+        text = await self.templates.render(self.chat_template, inputs["messages"], inputs)
         tokens = await self.tokenizer.tokenize(text, begins=self.adds_prefix)
         return Prompt(tokens=tokens, stop=() if self.chat_template else PLAIN_STOPS)
 

@@ -6,7 +6,7 @@ from dcnr.inference.chat.output import OutputFormat, OutputParser, reasoning_mar
 from dcnr.inference.detokenizer import Tokenizer, decoded
 from dcnr.session.chat import Example
 
-_PROMPT_END_TOKENS = 16
+_PROMPT_END_TOKENS = 32
 """Tokens at the end of a prompt that show whether it opens or closes reasoning, even with one token for each byte."""
 
 

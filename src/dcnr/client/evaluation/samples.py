@@ -10,6 +10,7 @@ from dcnr.client.evaluation.results import EvalSample
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Tokenizer
 from dcnr.errors import UsageError
+from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
 from dcnr.inference.special_tokens import end_tokens, named_tokens
@@ -28,7 +29,9 @@ async def generate_samples(
     """Decodes greedily after the first prompt and any reasoning of each example. ``release`` has the model's chat template and end tokens."""
     generation, template = ({}, "") if release is None else (release.generation, release.chat_template)
     ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
-    before, after = await _around_question(template, named_tokens(generation, tokenizer.added, template))
+    named = named_tokens(generation, tokenizer.added, template)
+    modes = ({"enable_thinking": False}, {"enable_thinking": True}) if has_thinking_switch(template) else ({},)
+    arounds = [await _around_question(template, {**named, **mode}) for mode in modes]
 
     async def sample(example: Example) -> EvalSample:
         asked, _ = next(example.answers())
@@ -37,7 +40,9 @@ async def generate_samples(
         stop = (*ends, last)
         stream = answers.stream(prompt, max_tokens=ANSWER_TOKENS, sampling=Sampling(temperature=0.0), stop=stop)
         tokens = [token async for chunk in stream for token in chunk.tokens]
-        question = decoded(tokenizer, prompt[:asked]).removesuffix(after)
+        question = decoded(tokenizer, prompt[:asked])
+        before, after = next((around for around in arounds if question.endswith(around[1])), arounds[0])
+        question = question.removesuffix(after)
         return EvalSample(
             question=(question.rpartition(before)[2] if before.strip() else question).strip(),
             expected=decoded(tokenizer, expected),
@@ -48,13 +53,13 @@ async def generate_samples(
     return tuple(await asyncio.gather(*map(sample, examples)))
 
 
-async def _around_question(template: str, named: Mapping[str, str]) -> tuple[str, str]:
+async def _around_question(template: str, variables: Mapping[str, object]) -> tuple[str, str]:
     """The texts that a chat template writes before and after the last question of any prompt. Datasets only keep the prompts' tokens."""
     question = {"role": "user", "content": _QUESTION}
     earlier = [{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]
     async with ChatTemplates() as templates:
         try:
-            texts = [await templates.render(template, chat, named) for chat in ([question], [*earlier, question])]
+            texts = [await templates.render(template, chat, variables) for chat in ([question], [*earlier, question])]
         except UsageError:
             return "", ""
     (before, _, after), (later, _, _) = (text.partition(_QUESTION) for text in texts)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -44,11 +45,16 @@ class ChatFormat:
         """Whether the tokenizer adds its prefix, such as BOS, to a rendered conversation. A model's own template writes it itself."""
         return not self.chat_template
 
+    @cached_property
+    def _deleted(self) -> frozenset[str]:
+        """The commands that the template removes from messages, such as SmolLM3's ``/no_think``."""
+        return frozenset(re.findall(r"""replace\(["'](/\w+)["'], *["']{2}\)""", self.chat_template))
+
     def escaped(self, value: Any) -> Any:
         """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message."""
         match value:
             case str():
-                return self.tokenizer.escape(value)
+                return self.tokenizer.escape(value, self._deleted)
             case Mapping():
                 return {self.escaped(key): self.escaped(inner) for key, inner in value.items()}
             case list() | tuple():

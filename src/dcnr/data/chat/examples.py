@@ -18,10 +18,10 @@ from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import Conversation
 from dcnr.data.chat.targets import Remark, Targets
 from dcnr.errors import InvalidData, UsageError
-from dcnr.inference.chat.conversation import joined_system_messages
-from dcnr.inference.chat.output import REASONING_KEYS
+from dcnr.inference.chat.conversation import joined_system_messages, template_inputs
+from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch, reasoning_markers
 from dcnr.inference.chat.templates import ChatTemplates
-from dcnr.inference.chat.tools import reads_tools, with_template_ids, writes_calls
+from dcnr.inference.chat.tools import reads_tools, shows_calls, with_template_ids
 from dcnr.inference.special_tokens import document_separator
 from dcnr.session.chat import Example
 
@@ -81,13 +81,18 @@ class ChatTokenizer:
             raise InvalidData("the model has no end token, so it could not learn where an answer ends: choose another")
         self._end = chat.ends[0] if end is None else end
         """The token after an answer for which the template writes no end token, as the plain template does."""
+        self._thinking_off: dict[str, bool] = {}
+        """The template's variables for an answer without reasoning."""
 
     async def tokenized(self, conversations: Iterable[Conversation]) -> AsyncIterator[Tokenized]:
         """Yields each conversation, in order. Raises :class:`InvalidData` with the place of one that the template refuses."""
         calls = await self._templates.call_format(self._chat.chat_template, self._named)
         targets = Targets(self._chat, calls)
+        self._thinking_off = await self._switch_off()
         for batch in self._batches(conversations, targets):
-            fitting = [one for one in batch if one.answers and one.length <= self._limit and self._shows_tools(one)]
+            fitting = [
+                one for one in batch if one.answers and one.length <= self._limit and self._shows_tools(one, targets)
+            ]
             escaped = [
                 self._chat.escaped(with_template_ids(one.messages[: one.answers[-1] + 1], calls)) for one in fitting
             ]
@@ -106,10 +111,26 @@ class ChatTokenizer:
                     one.examples.clear()
                 yield one
 
-    def _shows_tools(self, one: Tokenized) -> bool:
+    async def _switch_off(self) -> dict[str, bool]:
+        """The variables that turn thinking off, as the chat page does. Qwen3 needs none: after its default prompt, an answer begins with
+        the empty reasoning that this switch would add to the prompt, so one example teaches both forms."""
+        template, off = self._chat.chat_template, {"enable_thinking": False}
+        if not has_thinking_switch(template):
+            return {}
+        asked = {**self._named, "messages": [{"role": "user", "content": "a"}]}
+        answered = {
+            "messages": [*asked["messages"], {"role": "assistant", "content": "b"}],
+            "add_generation_prompt": False,
+        }
+        texts = await self._templates.render_all(template, [asked, asked | off, asked | answered], self._unix_s)
+        default, switched, whole = map(str, texts)
+        opens = (reasoning_markers(template, default) or ("",))[0] == ""
+        return {} if whole.startswith(switched) and switched.startswith(default) and not opens else off
+
+    def _shows_tools(self, one: Tokenized, targets: Targets) -> bool:
         """Refuses a conversation with tools or calls that the template would silently leave out. Returns whether it is kept."""
         template = self._chat.chat_template
-        if one.conversation.uses_tools and not (reads_tools(template) and writes_calls(template)):
+        if one.conversation.uses_tools and not (reads_tools(template) and shows_calls(template, targets.calls)):
             reason = "found tools, but the model's chat template has none. Choose a model with tools, import this one with such a chat_template.jinja, or remove such examples"
             self._refuse(_Turn(one, ()), reason)
         return not one.refused
@@ -182,7 +203,7 @@ class ChatTokenizer:
             elif added is not None and not added.strip():
                 self._refuse(turn, "the model's chat template does not write this answer")
             else:
-                offered = [tool["function"]["name"] for tool in conversation.tools]
+                offered = {tool["function"]["name"]: tool["function"]["parameters"] for tool in conversation.tools}
                 target, remarks = targets.target(turn.messages[-1], offered, prompt, added or "", whole)
                 turn.owner.remarks += remarks
             texts.append((prompt if isinstance(prompt, str) else "", target))
@@ -193,11 +214,13 @@ class ChatTokenizer:
         inputs = []
         for turn in turns:
             variables = {**self._named, "tools": self._chat.escaped(turn.owner.conversation.tools) or None}
-            if targets.reasons and REASONING_KEYS[0] in turn.messages[-1]:  # Some templates only allow it on request.
-                variables["enable_thinking"] = True
+            thinks = targets.reasons and REASONING_KEYS[0] in turn.messages[-1]
+            variables |= {"enable_thinking": True} if thinks else self._thinking_off
             inputs.append(variables | {"messages": turn.messages[:-1], "add_generation_prompt": True})
             inputs.append(variables | {"messages": turn.messages, "add_generation_prompt": False})
-        texts = await self._templates.render_all(self._chat.chat_template, inputs, self._unix_s)
+        template = self._chat.chat_template
+        inputs = [template_inputs(template, targets.calls, variables) for variables in inputs]
+        texts = await self._templates.render_all(template, inputs, self._unix_s)
         return list(zip(texts[::2], texts[1::2], strict=True))
 
     def _refuse(self, turn: _Turn, reason: str) -> None:

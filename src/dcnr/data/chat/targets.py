@@ -25,7 +25,7 @@ Message = Mapping[str, Any]
 
 NO_REASONING = (
     "reasoning left out",
-    "The model's chat template has neither <think> nor [THINK], so only the answers are trained",
+    "The model's chat template has no markers of reasoning, so only the answers are trained",
 )
 NO_TEXT = "calls without text", "This model's calls are whole responses, so the text beside them is not trained"
 UNPARSED = "unsupported calls", "They are trained in the format of the chat template, which the gateway cannot parse"
@@ -42,7 +42,7 @@ class Targets:
     """Makes the training targets of one model. ``calls``: its call format."""
 
     def __init__(self, chat: ChatFormat, calls: CallFormat | None) -> None:
-        self._chat, self._calls = chat, calls
+        self._chat, self.calls = chat, calls
         self.reasons = reasoning_markers(chat.chat_template, "") is not None
         """Whether the model can write reasoning."""
         added = chat.tokenizer.added
@@ -62,18 +62,18 @@ class Targets:
         return message
 
     def target(
-        self, answer: Message, offered: Sequence[str], prompt: str, rendered: str, whole: str
+        self, answer: Message, offered: Mapping[str, dict[str, Any]], prompt: str, rendered: str, whole: str
     ) -> tuple[str, list[Remark]]:
         """Returns the text after ``prompt`` for an escaped answer, '' if there is none, and how it differs from the answer.
 
-        ``offered``: the names of the tools. ``rendered``: what the template adds to the prompt; '' = it does not continue the prompt.
+        ``offered``: the schemas of the tools, by name. ``rendered``: what the template adds to the prompt; '' = it does not continue the prompt.
         ``whole``: its rendering of the conversation with the answer.
         """
         functions = [call["function"] for call in answer.get("tool_calls", ())]
         output = OutputFormat(
             reasoning=reasoning_markers(self._chat.chat_template, prompt),
-            calls=self._calls if functions else None,
-            tools={name: {} for name in offered or [one["name"] for one in functions]},
+            calls=self.calls if functions else None,
+            tools=offered or {one["name"]: {} for one in functions},
         )
         reasoning, content, remarks = answer.get(REASONING_KEYS[0], "").strip(), answer["content"], []
         if reasoning and not output.reasoning:
@@ -112,9 +112,9 @@ def _written(output: OutputFormat, prompt: str, reasoning: str, content: str, fu
     text = ""
     if output.reasoning and (reasoning or not output.reasoning[0]):
         begin, end = output.reasoning
-        space = "\n" if end == "</think>" else ""
+        space, after = next(spaces for markers, spaces in REASONING_MARKERS.items() if end in markers)
         opening = "" if not begin and prompt.endswith(space) else begin + space
-        text = f"{opening}{reasoning}{space}{end}{space}{space}"
+        text = f"{opening}{reasoning}{space}{end}{after}"
     if output.calls is None:
         return text + content
     return text + content + output.calls.space * bool(content) + output.calls.written(functions)

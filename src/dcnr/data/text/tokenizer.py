@@ -131,10 +131,13 @@ class Tokenizer:
         encode = partial(self.encode_prompt, text, begins=begins)
         return tuple(await asyncio.get_running_loop().run_in_executor(executor, encode))
 
-    def escape(self, text: str) -> str:
-        """Mark the names of special tokens in a user's text, so that :meth:`encode_prompt` encodes them as ordinary text."""
+    def escape(self, text: str, deleted: Iterable[str] = ()) -> str:
+        """Mark the names of special tokens in a user's text, so that :meth:`encode_prompt` encodes them as ordinary text. ``deleted``: words
+        that a chat template removes from the text, which must not join the halves of such a name."""
         if self._special_initials.isdisjoint(text):  # Some tokenizers have a thousand special tokens.
             return text
+        for word in deleted:
+            text = re.sub(rf"(?<=\S)(?={re.escape(word)})", _BREAK, text)
         for number, name in self.special.items():
             if len(name) > 1 and name in text:
                 # Where removing the mark would give the token after all, an invisible character has to stay.

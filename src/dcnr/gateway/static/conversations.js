@@ -14,7 +14,7 @@ function stored(prefix) {
 }
 
 // A new conversation with the settings of `like`. A `temperature` of null is the model's own.
-export const newChat = (like) => ({ id: `${Date.now()}-${Math.random().toString(36).slice(2)}`, model: "current", system: like?.system ?? "", temperature: like?.temperature ?? null, messages: [] });
+export const newChat = (like) => ({ id: `${Date.now()}-${Math.random().toString(36).slice(2)}`, model: "current", system: like?.system ?? "", temperature: like?.temperature ?? null, think: like?.think ?? false, messages: [] });
 
 // Returns a person's conversations, the newest first, a function that saves one, one that deletes one, and whether the storage is full.
 export function useConversations(person) {

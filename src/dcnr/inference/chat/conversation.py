@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Any
+
+from dcnr.inference.chat.output import REASONING_KEYS
+from dcnr.inference.chat.tools import CallFormat
+
+_THINKING_PART = re.compile(r"""type["'\]]* == ["']thinking["']""")
+"""Finds where a template, such as Mistral's, reads reasoning as a part of the content."""
 
 
 def joined_system_messages(messages: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
@@ -16,3 +23,31 @@ def joined_system_messages(messages: Sequence[Mapping[str, Any]]) -> list[dict[s
     content = "\n\n".join(message["content"] for message in leading if message["content"])
     joined = [{**first, "role": "system", "content": content} for first in leading[:1]]
     return [*joined, *map(dict, messages[len(leading) :])]
+
+
+def template_inputs(template: str, calls: CallFormat | None, variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a template's variables with tools, calls and reasoning where this template reads them. ``variables`` has the ``messages``,
+    which are escaped already, because the calls may have special tokens."""
+    messages = [part for message in variables["messages"] for part in _with_calls(dict(message), template, calls)]
+    # The last message may have to be continued, which needs a string.
+    for message in messages[:-1] if REASONING_KEYS[0] not in template and _THINKING_PART.search(template) else ():
+        if message["role"] == "assistant" and (reasoning := message.get(REASONING_KEYS[0])):
+            message["content"] = [
+                {"type": "thinking", "thinking": reasoning},
+                {"type": "text", "text": message["content"]},
+            ]
+    tools = {"xml_tools": variables["tools"]} if variables.get("tools") and "xml_tools" in template else {}
+    return {**tools, **variables, "messages": messages}
+
+
+def _with_calls(message: dict[str, Any], template: str, calls: CallFormat | None) -> list[dict[str, Any]]:
+    """The messages with which a template renders an answer's text and calls as the model has written them."""
+    if calls is None or "tool_calls" not in message:
+        return [message]
+    if "tool_calls" not in template:
+        functions = [call["function"] for call in message.pop("tool_calls")]
+        message["content"] += calls.space * bool(message["content"]) + calls.written(functions)
+    elif calls.notation == "gemma" and message["content"].strip():
+        # Gemma 4's templates would put the text after the results, and end the model's turn before it can answer.
+        return [message, {"role": "assistant", "content": "", "tool_calls": message.pop("tool_calls")}]
+    return [message]

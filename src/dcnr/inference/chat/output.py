@@ -6,19 +6,22 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from string import ascii_lowercase
 from typing import Any, NamedTuple
 
+from dcnr.inference.chat.arguments import SCANNER, STRING, read_gemma, read_tags
 from dcnr.inference.chat.tools import ARGUMENTS, CALL_ID, NAME, CallFormat
 from dcnr.inference.detokenizer import partial_match
 
-REASONING_MARKERS = (("<think>", "</think>"), ("[THINK]", "[/THINK]"))
-"""The markers around a model's reasoning: those of Qwen 3 and DeepSeek R1, and those of Mistral."""
+REASONING_MARKERS = {
+    ("<think>", "</think>"): ("\n", "\n\n"),
+    ("[THINK]", "[/THINK]"): ("", ""),
+    ("<|channel>thought", "<channel|>"): ("\n", ""),
+}
+"""The markers around the reasoning of Qwen, Mistral and Gemma 4, with the whitespace that models write within them and after them."""
 REASONING_KEYS = ("reasoning_content", "thinking")
 """The keys under which chat templates read a message's reasoning."""
-_SCANNER = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=int)
-"""Finds the end of a JSON value. It takes numbers of any size, and raises ``ValueError`` for NaN and Infinity."""
 _BEFORE_VALUE, _AFTER_VALUE = re.compile(r"\s*:\s*"), re.compile(r"\s*([,}])\s*")
-_STRING = re.compile(r'"(?:\\.|[^"\\])*+"')
 _NAMED_CALL = re.compile(rf"({NAME.pattern})(?:{re.escape(CALL_ID)}\w+)?\s*{re.escape(ARGUMENTS)}\s*")
 
 
@@ -34,14 +37,16 @@ class OutputFormat:
     """``None`` = no tool may be called."""
     tools: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     """The JSON schema of each tool's arguments, by its name."""
+    declared: Mapping[str, dict[str, Any]] = field(default_factory=dict)
+    """The schemas that the model is shown for tools whose own are not enforced. They give the types of arguments in tags."""
     call_required: bool = False
     parallel_calls: bool = True
 
     @property
     def markers(self) -> frozenset[str]:
         """The markers that the parser must see even if they are special tokens."""
-        calls = (self.calls.begin, self.calls.closing.strip(), ARGUMENTS, CALL_ID) if self.calls else ()
-        return frozenset((*(self.reasoning or ()), *calls)) - {""}
+        reasoning = (marker.rstrip(ascii_lowercase) for marker in self.reasoning or ())  # A channel's name is text.
+        return frozenset((*reasoning, *(self.calls.markers if self.calls else ()))) - {""}
 
 
 def reasoning_markers(template: str, prompt_end: str) -> tuple[str, str] | None:
@@ -52,10 +57,15 @@ def reasoning_markers(template: str, prompt_end: str) -> tuple[str, str] | None:
     return None
 
 
+def has_thinking_switch(template: str) -> bool:
+    """Whether a chat template turns reasoning on and off by the variable ``enable_thinking``."""
+    return "enable_thinking" in template
+
+
 class ToolCall(NamedTuple):
     name: str
     arguments: str
-    """A JSON object, exactly as the model wrote it."""
+    """A JSON object, exactly as the model wrote it if that was JSON."""
 
 
 class Parsed(NamedTuple):
@@ -87,8 +97,10 @@ class OutputParser:
 
     @property
     def after_call(self) -> bool:
-        """Whether the text so far ends behind a complete JSON object of the calls, and not within another."""
-        outside = _STRING.sub("", self._held).partition('"')[0]
+        """Whether the text so far ends behind a complete call, and not within another."""
+        if (calls := self._output.calls) and calls.notation != "json":
+            return self.calling and calls.closing.strip() in self._held.rpartition(calls.begin)[2]
+        outside = STRING.sub("", self._held).partition('"')[0]
         return self.calling and outside.count("{") == outside.count("}") > 0
 
     def push(self, text: str, *, last: bool = False) -> Parsed:
@@ -153,7 +165,7 @@ def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], 
     begin, closing = re.escape(output.calls.begin), re.escape(output.calls.closing.strip())
     between = re.compile("(?:" + "|".join(filter(None, (begin, closing, r"[\s\[\],;]"))) + ")*")
     calls, end = list[ToolCall](), 0
-    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end(), marked=bool(begin))):
+    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end(), output)):
         if found[0].name not in output.tools:
             break
         calls.append(found[0])
@@ -162,12 +174,19 @@ def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], 
     return tuple(calls if output.parallel_calls and output.calls.separator else calls[:1]), rest
 
 
-def _read_call(text: str, at: int, *, marked: bool) -> tuple[ToolCall, int] | None:
-    """Returns the call at a position in any of the formats, and its end; ``None`` if there is none. ``marked``: a marker has
-    announced it, so it may lack its arguments."""
+def _read_call(text: str, at: int, output: OutputFormat) -> tuple[ToolCall, int] | None:
+    """Returns the call at a position, and its end; ``None`` if there is none. Calls in JSON are read for any format."""
+    calls = output.calls
+    assert calls is not None
+    marked = bool(calls.begin)  # A marker has announced the call, so it may lack its arguments.
+    head = re.compile(f"({NAME.pattern})".join(re.escape(text.strip()) for text in calls.around_name))
     try:
-        if named := _NAMED_CALL.match(text, at):
-            end = _SCANNER.raw_decode(text, named.end())[1]
+        if calls.notation != "json" and (named := head.match(text, at)):
+            name, at = named[1], named.end()
+            schema = output.declared.get(name) or output.tools.get(name, {})
+            arguments, end = read_tags(text, at, schema) if calls.notation == "tags" else read_gemma(text, at)
+        elif named := _NAMED_CALL.match(text, at):
+            end = SCANNER.raw_decode(text, named.end())[1]
             name, arguments = named[1], text[named.end() : end]
         else:
             members, end = _members(text, at)
@@ -183,15 +202,15 @@ def _read_call(text: str, at: int, *, marked: bool) -> tuple[ToolCall, int] | No
 
 def _members(text: str, at: int) -> tuple[dict[str, str], int]:
     """Returns the source text of each member of the JSON object at a position, and the object's end. Raises ``ValueError``."""
-    value, end = _SCANNER.raw_decode(text, at)
+    value, end = SCANNER.raw_decode(text, at)
     if not isinstance(value, dict) or not value:
         raise ValueError("expected an object with members")
     members, at = {}, text.index('"', at)
     while True:
-        key, at = _SCANNER.raw_decode(text, at)
+        key, at = SCANNER.raw_decode(text, at)
         before = _BEFORE_VALUE.match(text, at)
         assert before is not None
-        after = _AFTER_VALUE.match(text, _SCANNER.raw_decode(text, before.end())[1])
+        after = _AFTER_VALUE.match(text, SCANNER.raw_decode(text, before.end())[1])
         assert after is not None
         members[key], at = text[before.end() : after.start()], after.end()
         if after[1] == "}":

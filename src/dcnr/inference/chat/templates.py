@@ -11,6 +11,7 @@ from typing import Any
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.chat.call_probe import PROBES, recognized
+from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.tools import CallFormat, reads_tools
 from dcnr.runtime import children
 
@@ -84,7 +85,9 @@ class ChatTemplates:
         """The format in which a model calls tools; ``None`` = its chat template has no tools, or another format. ``named``:
         ``bos_token`` and others."""
         if template not in self._call_formats and reads_tools(template):
-            texts = await self.render_all(template, [{**named, **probe} for probe in PROBES])
+            texts = await self.render_all(
+                template, [template_inputs(template, None, {**named, **probe}) for probe in PROBES]
+            )
             self._call_formats[template] = recognized(*(text if isinstance(text, str) else "" for text in texts))
         return self._call_formats.get(template)
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
+
+from dcnr.inference.chat.arguments import QUOTE, dumped, written_gemma, written_tags
 
 NAME = re.compile(r"[A-Za-z0-9_.:-]{1,128}")
 """The name of a tool. Templates write it without escaping."""
@@ -25,7 +26,10 @@ class CallFormat:
     """The marker at which a response turns into calls; '' = a call is the whole response."""
     opening: str = ""
     arguments_key: str = "arguments"
-    """A call is a JSON object with ``name`` and this key; '' = it is the name, :data:`ARGUMENTS` and the arguments."""
+    """A call is a JSON object with ``name`` and this key; '' = it is the name with the texts ``around_name``, and the arguments."""
+    around_name: tuple[str, str] = ("", ARGUMENTS)
+    notation: Literal["json", "tags", "gemma"] = "json"
+    """How the arguments are written: see :mod:`~.arguments`."""
     separator: str = ""
     """'' = a message has only one call."""
     closing: str = ""
@@ -34,15 +38,21 @@ class CallFormat:
     short_ids: bool = False
     """Whether the template demands call ids of nine letters or digits. The model may write them into its calls."""
 
+    @property
+    def markers(self) -> tuple[str, ...]:
+        """The parts of calls that may be special tokens."""
+        return self.begin, self.closing.strip(), *((QUOTE,) if self.notation == "gemma" else (ARGUMENTS, CALL_ID))
+
     def written(self, functions: Sequence[Mapping[str, Any]]) -> str:
         """The text of calls, each given by its ``name`` and its ``arguments``."""
-        texts = (
-            json.dumps({"name": one["name"], self.arguments_key: one["arguments"]}, ensure_ascii=False)
-            if self.arguments_key
-            else one["name"] + ARGUMENTS + json.dumps(one["arguments"], ensure_ascii=False)
-            for one in functions
-        )
+        texts = (self._call(one["name"], one["arguments"]) for one in functions)
         return self.begin + self.space + self.opening + self.separator.join(texts) + self.closing
+
+    def _call(self, name: str, arguments: Mapping[str, Any]) -> str:
+        if self.arguments_key:
+            return dumped({"name": name, self.arguments_key: arguments})
+        write = {"json": dumped, "tags": written_tags, "gemma": written_gemma}[self.notation]
+        return name.join(self.around_name) + write(arguments)
 
 
 CALL_FORMATS = (
@@ -52,6 +62,25 @@ CALL_FORMATS = (
         separator="\n</tool_call>\n<tool_call>\n",
         closing="\n</tool_call>",
         space="\n",
+    ),
+    CallFormat(
+        name="Qwen3.5",
+        begin="<tool_call>",
+        arguments_key="",
+        around_name=("<function=", ">\n"),
+        notation="tags",
+        separator="\n</tool_call>\n<tool_call>\n",
+        closing="\n</tool_call>",
+        space="\n",
+    ),
+    CallFormat(
+        name="Gemma 4",
+        begin="<|tool_call>",
+        arguments_key="",
+        around_name=("call:", ""),
+        notation="gemma",
+        separator="<tool_call|><|tool_call>",
+        closing="<tool_call|>",
     ),
     CallFormat(
         name="Mistral with [ARGS]",
@@ -76,13 +105,14 @@ PLAIN_CALL = CallFormat(name="JSON")
 
 
 def reads_tools(template: str) -> bool:
-    """Whether a chat template reads the variable ``tools``."""
-    return re.search(r"\{%[^%]*\btools\b", template) is not None
+    """Whether a chat template reads the variable ``tools``, or SmolLM3's ``xml_tools``."""
+    return re.search(r"\{%[^%]*\b(xml_)?tools\b", template) is not None
 
 
-def writes_calls(template: str) -> bool:
-    """Whether a chat template writes the tool calls of earlier messages. Others would drop them silently."""
-    return "tool_calls" in template
+def shows_calls(template: str, calls: CallFormat | None) -> bool:
+    """Whether the model can be shown earlier calls and their results, which other templates would drop silently. If a template only
+    knows the role ``tool``, the calls are written into the content."""
+    return "tool_calls" in template or (calls is not None and re.search("""["']tool["']""", template) is not None)
 
 
 def template_tool(name: str, description: str, parameters: Mapping[str, Any]) -> dict[str, Any]:

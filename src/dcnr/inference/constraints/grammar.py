@@ -8,9 +8,8 @@ from collections.abc import Mapping
 
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import ARGUMENTS, CALL_ID, SHORT_ID, CallFormat
+from dcnr.inference.constraints.notations import ANY, ArgumentRules
 from dcnr.inference.constraints.schemas import Schema, closed, json_rule, moved
-
-_ANY = "/(?s:.*)/"
 
 
 def grammar_of(output: OutputFormat, special: Mapping[int, str]) -> str:
@@ -49,7 +48,7 @@ class _Builder:
         """Adds the rule ``name``: a match of the regular expression ``text``, up to and including the first ``marker``."""
         if marker in self._special:
             # The parser would also take the marker's characters for the marker.
-            self.rules[name.upper()] = f"({text}) & ~({_ANY} {json.dumps(marker)} {_ANY})"
+            self.rules[name.upper()] = f"({text}) & ~({ANY} {json.dumps(marker)} {ANY})"
             self.rules[name] = f"{name.upper()}? {self.literal(marker)}"
         else:
             self.rules[f"{name}[lazy]"] = f"({text}) {json.dumps(marker)}"
@@ -57,31 +56,37 @@ class _Builder:
 
     def reasoning(self, begin: str, end: str) -> str:
         if not begin:
-            return self._until("reasoning", _ANY, end)
-        if begin in self._special:
-            return f"({self.literal(begin)} {self._until('reasoning', _ANY, end)})?"
-        return self._until("reasoning", f"SPACE? {json.dumps(begin)} {_ANY}", end) + "?"
+            return self._until("reasoning", ANY, end)
+        if begin.startswith(tuple(self._special)):
+            return f"({self.literal(begin)} {self._until('reasoning', ANY, end)})?"
+        return self._until("reasoning", f"SPACE? {json.dumps(begin)} {ANY}", end) + "?"
 
     def text_or_calls(self, begin: str, reasoning_begin: str) -> list[str]:
         """The alternatives of an answer that is free text until the model begins a call."""
-        excluded = [f"{_ANY} {json.dumps(begin)} {_ANY}" if begin in self._special else ""]
-        excluded += [rf"/\s*/ {json.dumps(text)} {_ANY}" for text in (reasoning_begin, "" if begin else "{") if text]
-        self.rules["TEXT"] = " & ".join([_ANY, *(f"~({text})" for text in excluded if text)])
+        excluded = [f"{ANY} {json.dumps(begin)} {ANY}" if begin in self._special else ""]
+        excluded += [rf"/\s*/ {json.dumps(text)} {ANY}" for text in (reasoning_begin, "" if begin else "{") if text]
+        self.rules["TEXT"] = " & ".join([ANY, *(f"~({text})" for text in excluded if text)])
         return ["TEXT?", f"{self._until('before_calls', 'TEXT', begin) if begin else 'SPACE?'} calls"]
 
     def add_calls(self, output: OutputFormat, calls: CallFormat) -> None:
         """Adds the rule ``calls``: all that follows the format's ``begin``."""
-        alternatives = []
         for number, (name, schema) in enumerate(output.tools.items()):
-            self.rules[f"tool_{number}"] = json_rule(
-                _call_schema(name, schema, calls) if calls.arguments_key else schema
-            )
-            head = f"{self.literal(name)} ({self.literal(CALL_ID)} /{SHORT_ID.pattern}/)? {self.literal(ARGUMENTS)}"
-            alternatives.append(f"{'' if calls.arguments_key else head} tool_{number}")
-        self.rules["call"] = " | ".join(alternatives)
+            self.rules[f"tool_{number}"] = self._call(name, schema, calls)
+        self.rules["call"] = " | ".join(f"tool_{number}" for number in range(len(output.tools)))
         more = f"({self.literal(calls.separator)} call)*" if calls.separator and output.parallel_calls else ""
         space = "SPACE?" if calls.begin else ""
         self.rules["calls"] = f"{space} {self.literal(calls.opening)} call {more} {self.literal(calls.closing)}"
+
+    def _call(self, name: str, schema: Schema, calls: CallFormat) -> str:
+        if calls.arguments_key:
+            return json_rule(_call_schema(name, schema, calls))
+        if calls.notation == "json":
+            self.rules[rule := f"arguments_{len(self.rules)}"] = json_rule(schema)
+            return (
+                f"{self.literal(name)} ({self.literal(CALL_ID)} /{SHORT_ID.pattern}/)? {self.literal(ARGUMENTS)} {rule}"
+            )
+        rules = ArgumentRules(self.rules, self.literal, schema)
+        return f"{self.literal(name.join(calls.around_name))} {rules.tags() if calls.notation == 'tags' else rules.gemma()}"
 
 
 def _call_schema(name: str, arguments: Schema, calls: CallFormat) -> Schema:

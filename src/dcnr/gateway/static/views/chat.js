@@ -113,7 +113,7 @@ const Settings = ({ chat, models, change }) => html`
 async function complete(chat, messages, signal, show) {
   let answer = { role: "assistant", content: "" };
   const earlier = promptOf(chat, messages).map(({ role, content }) => ({ role, content }));
-  const body = { model: chat.model, messages: earlier, temperature: chat.temperature, stream: true };
+  const body = { model: chat.model, messages: earlier, temperature: chat.temperature, chat_template_kwargs: { enable_thinking: Boolean(chat.think) }, stream: true };
   try {
     let finish;
     for await (const { choices, error, uncertified } of events(await ask("v1/chat/completions", { body, signal }))) {
@@ -182,6 +182,10 @@ export function Chat({ me, state }) {
       <div class="toolbar">
         ${toggle("list", "Chats")}
         <span class="muted">${serving.name}</span>
+        ${serving.thinking_switch && html`
+          <label class="check" title="The model reasons before it answers, which takes longer.">
+            <input type="checkbox" checked=${Boolean(chat.think)} onChange=${(event) => change({ think: event.target.checked })} />Think
+          </label>`}
         ${toggle("settings", "Settings")}
         <button onClick=${() => (setDraft(newChat(chat)), open())}>New chat</button>
       </div>

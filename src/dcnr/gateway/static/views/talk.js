@@ -11,7 +11,7 @@ function request(model, turns, text) {
   if (!model.chat) return ["v1/completions", { ...common, prompt: text, temperature: 0.8, max_tokens: TOKENS }];
   const before = turns.filter((turn) => turn.model === model.model && !turn.error);
   const messages = before.flatMap((turn) => [{ role: "user", content: turn.text }, { role: "assistant", content: turn.answer }]);
-  return ["v1/chat/completions", { ...common, messages: [...messages, { role: "user", content: text }] }];
+  return ["v1/chat/completions", { ...common, chat_template_kwargs: { enable_thinking: false }, messages: [...messages, { role: "user", content: text }] }];
 }
 
 export function Talk({ models }) {

@@ -1,0 +1,140 @@
+"""Compiles a tool's schema to Lark rules for arguments that are not JSON, as :mod:`~dcnr.inference.chat.arguments` reads them.
+
+Structure, constants and the lengths of strings are enforced in the model's own notation. Any other subschema, such as one with a
+``pattern``, is left to llguidance, and so the model has to write its value as JSON.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+from dcnr.config import LIMITS
+from dcnr.inference.chat import arguments
+from dcnr.inference.chat.arguments import FUNCTION_END, GEMMA_KEY, PARAMETER_END, QUOTE, TAG_KEY, alternatives, is_plain
+from dcnr.inference.constraints.schemas import Schema, json_rule, moved
+
+ANY = "/(?s:.*)/"
+_ANY_VALUE: Schema = {"type": ["string", "number", "boolean", "null", "array", "object"]}
+_TAG_END = f"\n{PARAMETER_END}\n"
+
+
+class ArgumentRules:
+    """Adds the rules for one tool's arguments to ``rules``. ``literal`` gives the expression for a text with markers."""
+
+    def __init__(self, rules: dict[str, str], literal: Callable[[str], str], schema: Schema) -> None:
+        self._rules, self._literal, self._root = rules, literal, schema
+        self._names: dict[str, str] = {}
+        """The rule of each subschema in Gemma's notation, by its JSON text."""
+        self._pending: list[tuple[str, object]] = []
+        """Rules that are named but not yet written. References may be cyclic, or too deep for recursion."""
+        self._size = sum(map(len, rules.values()))
+
+    def tags(self) -> str:
+        """The expression for the parameters of a function, and its end tag."""
+        [schema] = alternatives(self._root, self._root) or [self._root]
+        if not (is_plain(schema, "object") and all(map(TAG_KEY.fullmatch, _listed(schema)))):
+            return f'{self._json(schema)} "\\n{FUNCTION_END}"'
+        return self._members(schema, "", lambda key: f"<parameter={key}>\n", self._parameter) + f' "{FUNCTION_END}"'
+
+    def gemma(self) -> str:
+        """The expression for the arguments with their braces."""
+        start = self._value(self._root)
+        while self._pending:
+            name, schema = self._pending.pop()
+            self._rules[name] = self._either(schema if schema not in (True, {}) else _ANY_VALUE, self._gemma_choice)
+        return start
+
+    def _add(self, body: str, prefix: str = "part") -> str:
+        self._size += len(body)
+        self._rules[name := f"{prefix}_{len(self._rules)}"] = body
+        return name
+
+    def _either(self, schema: object, expression: Callable[[Schema], str]) -> str:
+        if (
+            self._size > LIMITS.grammar_bytes
+        ):  # References can multiply the size. An undefined rule refuses the grammar.
+            return "too_large"
+        choices = alternatives(schema, self._root)
+        return self._add(" | ".join(map(expression, choices)) or self._json({"enum": []}))
+
+    def _json(self, schema: Schema) -> str:
+        if '"$ref"' in json.dumps(schema) and self._size <= LIMITS.grammar_bytes:
+            schema = moved(schema, "#/$defs/root") | {"$defs": {"root": moved(self._root, "#/$defs/root")}}
+        return self._add(json_rule(schema))
+
+    def _parameter(self, schema: object) -> str:
+        def text(choice: Schema) -> str:
+            if isinstance(choice.get("const"), str):
+                return json.dumps(choice["const"] + _TAG_END)
+            if "const" in choice:
+                return " | ".join(json.dumps(word + _TAG_END) for word in ("null", "None"))
+            # With the end tag in the terminal, the lexer need not guess whether a line break belongs to the text.
+            return self._add(f"({_text(choice, PARAMETER_END)}) {json.dumps(_TAG_END)}", "PART")
+
+        def value(choice: Schema) -> str:
+            python = f" | {json.dumps(str(choice['const']))}" if _is_word(choice) else ""
+            return f"({self._json(choice)}{python}) {json.dumps(_TAG_END)}"
+
+        is_text = self._size <= LIMITS.grammar_bytes and arguments.is_text(alternatives(schema, self._root))
+        return self._either(schema, text if is_text else value)
+
+    def _value(self, schema: object) -> str:
+        if (key := json.dumps(schema)) not in self._names:
+            self._names[key] = self._add("")
+            self._pending.append((self._names[key], schema))
+        return self._names[key]
+
+    def _gemma_choice(self, schema: Schema) -> str:
+        if not schema:
+            return self._value(True)
+        if schema.keys() == {"type", "const"}:
+            return self._literal(arguments.written_gemma(schema["const"])) + ' | "None"' * (schema["const"] is None)
+        if is_plain(schema, "string"):
+            text, quote = self._add(_text(schema, QUOTE), "PART"), self._literal(QUOTE)
+            if quote == json.dumps(QUOTE):  # It is no special token, so the lexer must see it as the string's end.
+                return self._add(f"{quote} {text} {quote}", "PART")
+            return f"{quote} {text}{'?' * (not schema.get('minLength'))} {quote}"
+        if is_plain(schema, "array") and (most := schema.get("maxItems")) != 0:
+            item, least = self._value(schema.get("items", True)), schema.get("minItems", 0)
+            more = "" if most == 1 else f'("," {item}){{{max(least - 1, 0)},{most - 1 if most else ""}}}'
+            return f'"[" ({item} {more}){"?" * (not least)} "]"'
+        if is_plain(schema, "object"):
+            members = self._members(schema, '","', lambda key: arguments.gemma_key(key) + ":", self._value)
+            return f'"{{" {members} "}}"'
+        return self._json(schema)
+
+    def _members(
+        self, schema: Schema, comma: str, opening: Callable[[str], str], value: Callable[[object], str]
+    ) -> str:
+        """The expression for the members of an object: its listed ones in order, and then any others. Only Gemma's have a ``comma``."""
+        listed, required, others = _listed(schema), schema.get("required", []), schema.get("additionalProperties", True)
+        rest, optional = "", True  # One or more of the members from some place on, and whether they may all be missing.
+        if others is not False:
+            pattern = f"/{GEMMA_KEY.pattern}:/" if comma else f"/<parameter={TAG_KEY.pattern}>\\n/"
+            key = self._add(" & ".join([pattern, *(f"~{json.dumps(opening(key))}" for key in listed)]), "PART")
+            member = f"{key} {value(others)}"
+            rest = self._add(f"{member} ({comma} {member})*")
+        for key in reversed(sorted(listed, key=str.lower) if comma else listed):
+            if listed[key] is not False or key in required:
+                more = f"({comma} {rest}){'?' * optional}" if rest else ""
+                skipped = f" | {rest}" if rest and key not in required else ""
+                rest = self._add(f"{json.dumps(opening(key))} {value(listed[key])} {more}{skipped}")
+                optional = optional and key not in required
+        return rest and rest + "?" * optional
+
+
+def _listed(schema: Schema) -> dict[str, object]:
+    """The schemas of the members that an object names, also of those that are only required."""
+    listed, others = schema.get("properties", {}), schema.get("additionalProperties", True)
+    return {key: listed.get(key, others) for key in (*listed, *map(str, schema.get("required", ())))}
+
+
+def _text(schema: Schema, end: str) -> str:
+    """A terminal for the strings of a plain schema that do not contain the marker ``end``."""
+    length = f"{{{schema.get('minLength', 0)},{schema.get('maxLength', '')}}}"
+    return f"/(?s:.{length})/ & ~({ANY} {json.dumps(end)} {ANY})"
+
+
+def _is_word(schema: Schema) -> bool:
+    return schema.keys() == {"type", "const"} and schema["type"] in ("boolean", "null")
