@@ -19,7 +19,7 @@ from dcnr.errors import InvalidData, UnknownName, UsageError
 from dcnr.huggingface import read_pretrained, write_pretrained
 from dcnr.huggingface.adapter_config import _KNOWN
 from dcnr.huggingface.adapters import read_adapter, write_adapter
-from dcnr.huggingface.families import FAMILIES
+from dcnr.huggingface.families import FAMILIES, family_of
 from dcnr.huggingface.model_card import Provenance, model_card
 from dcnr.huggingface.small_files import read_licence
 from dcnr.inference.decoder import Decoder
@@ -29,6 +29,7 @@ from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.session.release import Release, WeightsObject
 from tests.huggingface.objects import object_of, tensors_of
 from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, drawn, expected, make  # noqa: F401
+from tests.huggingface.tiny_models import TINY
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -57,8 +58,8 @@ class Imported:
 
     def __init__(self, base_folder, adapter_folder):
         read = read_pretrained(base_folder, context=CONTEXT)
-        self.definition = read.definition
-        self.lora, fitted = read_adapter(adapter_folder).fitted(a_base(), read.definition, b"")
+        self.definition, self.base = read.definition, a_base(origin=HUB | read.origin)
+        self.lora, fitted = read_adapter(adapter_folder).fitted(self.base, read.definition, b"")
         self.objects = dict(read.weights()) | dict(fitted.weights())
 
     def served(self, tokens, folder):
@@ -73,7 +74,7 @@ class Imported:
         return decoder.step(rows, logits_rows=range(len(rows)))[0]
 
     def export(self, folder):
-        provenance = Provenance(name="tuned", lora=self.lora, base=a_base())
+        provenance = Provenance(name="tuned", lora=self.lora, base=self.base)
         write_adapter(folder, self.definition, lambda vnode: tensors_of(self.objects[vnode]), provenance)
 
     def export_merged(self, folder):
@@ -90,7 +91,8 @@ class Imported:
 
 
 def test_every_family_is_tested():
-    assert {CASES[case][0] for case in BY_FAMILY} == FAMILIES.keys()
+    newer = {family_of(config).model_type for config in TINY.values()}  # In test_family_adapters.py.
+    assert {CASES[case][0] for case in BY_FAMILY} | newer == FAMILIES.keys()
 
 
 @pytest.mark.parametrize("case", BY_FAMILY)

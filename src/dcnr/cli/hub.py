@@ -253,6 +253,7 @@ def from_adapter(
     from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, read_adapter_config
     from dcnr.huggingface.adapters import read_adapter
     from dcnr.huggingface.hub_cache import origin_of
+    from dcnr.huggingface.small_files import some
 
     origin = origin_of(source) if isinstance(source, Path) else source.origin
     name = name or str(origin.get("hub") or origin["folder"])
@@ -264,6 +265,10 @@ def from_adapter(
         with progress_bar() as progress:
             source = hub.download(source, progress)
     adapter = read_adapter(source, origin=origin)
+    if adapter.skipped:
+        warn(
+            f"only the language model is imported, so the adapters of these modules are left out: {some(adapter.skipped)}"
+        )
     base = base or _base_of(net, adapter, yes)
     with progress_bar() as progress:
         added = net.add_release(adapter, name=name, on_progress=progress, base=base)

@@ -19,7 +19,7 @@ _REFUSED = {
     "modules_to_save": "training whole modules beside the adapter",
     "trainable_token_indices": "training token embeddings",
     "lora_bias": "an adapter with a bias",
-    "target_parameters": "adapting parameters instead of modules",
+    "target_parameters": "adapting parameters, such as those of experts and routers,",
     "layer_replication": "repeating layers",
     "alora_invocation_tokens": "Activated LoRA",
     "use_qalora": "QA-LoRA",
@@ -103,7 +103,8 @@ class AdapterConfig:
             return False
         if layers in (None, []) or isinstance(wanted, str) or module in wanted:
             return True
-        return int(module.split(".")[2]) in (layers if isinstance(layers, list) else [layers])
+        number = next((int(word) for word in module.split(".") if word.isdecimal()), None)
+        return number in (layers if isinstance(layers, list) else [layers])
 
     def _selects(self, field: str, module: str) -> bool:
         """Whether a regular expression, or a list of name suffixes, includes the module."""

@@ -10,6 +10,7 @@ import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -27,14 +28,16 @@ from dcnr.huggingface.exporting import (
     write_json,
     write_tokenizer,
 )
-from dcnr.huggingface.families import TensorMap, tensors
+from dcnr.huggingface.families import FAMILIES, TensorMap, tensors
 from dcnr.huggingface.hub import OnHub
-from dcnr.huggingface.importing import ModelDescription, weight_object
+from dcnr.huggingface.importing import LAYOUT, ModelDescription, weight_object
 from dcnr.huggingface.model_card import Provenance
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, finite, tensors_in
+from dcnr.huggingface.wrappers import bare_name, is_text_tensor
 from dcnr.ids import VNodeId
+from dcnr.model.adapters import present_targets
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
@@ -49,44 +52,53 @@ _TENSOR = re.compile(rf"{re.escape(_PREFIX)}(.+)\.lora_([AB])\.weight")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Module:
-    """A linear layer of an exported model that has a LoRA adapter, with a weight of the shape [rows, columns]."""
+    """A linear layer of an exported model that has a LoRA adapter, with a weight of the shape [rows, len(columns)]."""
 
-    adapter: VNodeId
     rows: int
-    columns: int
-    targets: Mapping[str, slice]
-    """The rows of the module that each of its LoRA targets has."""
+    columns: Array
+    """DCNR's index of each of the module's columns."""
+    parts: dict[tuple[VNodeId, str], Array]
+    """By adapter VNode and target, the module's index of each row that they adapt."""
 
-    def matrices(self, parameters: Mapping[str, Array], rank: int) -> tuple[Array, Array]:
-        """Returns A and B from the adapter VNode's parameters. Several targets get the sum of their ranks, and a block-diagonal B."""
-        b = np.zeros((self.rows, len(self.targets) * rank), np.float32)
-        for number, (target, rows) in enumerate(self.targets.items()):
-            b[rows, number * rank : (number + 1) * rank] = widened(parameters[f"{target}.b"]).T
-        return np.concatenate([widened(parameters[f"{target}.a"]) for target in self.targets]), b
+    def matrices(self, weights: Callable[[VNodeId], Mapping[str, Array]], rank: int) -> tuple[Array, Array]:
+        """Returns A and B from the adapter VNodes' parameters. Several parts get the sum of their ranks, and a block-diagonal B."""
+        a = np.empty((len(self.parts) * rank, len(self.columns)), np.float32)
+        b = np.zeros((self.rows, len(a)), np.float32)
+        for number, ((adapter, target), rows) in enumerate(self.parts.items()):
+            own, ranks = weights(adapter), slice(number * rank, (number + 1) * rank)
+            a[ranks], b[rows, ranks] = widened(own[f"{target}.a"])[:, self.columns], widened(own[f"{target}.b"]).T
+        return a, b
 
 
 def adapted_tensors(
     network: Network, match: FamilyMatch, lora: LoRA, mappings: Iterable[TensorMap]
-) -> Iterator[tuple[str, _Module]]:
-    """Yields the name and the module of each tensor among ``mappings`` that ``lora`` adapts."""
-    adapters = rewritten(network, [lora]).adapters
+) -> Iterable[tuple[str, _Module]]:
+    """Returns the name and the module of each tensor among ``mappings`` that ``lora`` adapts."""
+    adapters, modules = rewritten(network, [lora]).adapters, dict[str, _Module]()
     for tensor in mappings:
         if (adapter := adapters.get(match.nodes[tensor.vnode])) is None:
             continue
-        at = {(part.matrix, part.first): part for part in adapter.parts}
-        targets, row, columns = {}, 0, 0
-        for name, first, rows in tensor.parts:
-            if (part := at.get((name, first))) is not None:
-                targets[part.target], columns = slice(row, row + rows), part.columns
-            row += rows
-        if targets:
-            yield tensor.name, _Module(adapter=adapter.vnode, rows=row, columns=columns, targets=targets)
+        _, share, shares = tensor.share or (0, 0, 1)
+        for (matrix, first, places), part in product(tensor.file_rows(), adapter.parts):
+            if part.matrix == matrix and part.first <= first < part.first + part.rows:
+                columns = tensor.columns.order(part.columns) if tensor.columns else np.arange(part.columns)
+                module = modules.setdefault(
+                    tensor.name, _Module(rows=shares * tensor.row_count, columns=columns, parts={})
+                )
+                rows = module.parts.setdefault((adapter.vnode, part.target), np.empty(part.rows, np.int64))
+                rows[first - part.first :][: len(places)] = share * tensor.row_count + places
+    return modules.items()
 
 
-def _modules(network: Network, match: FamilyMatch, lora: LoRA) -> dict[str, _Module]:
-    """Returns the modules that ``lora`` adapts, by their names in ``transformers``."""
-    adapted = adapted_tensors(network, match, lora, tensors(match.family, match.written))
-    return {f"{match.family.prefix}.{name.removesuffix('.weight')}": module for name, module in adapted}
+def _layout_of(base: Release | None) -> str:
+    return "" if base is None else str(base.origin.get(LAYOUT, ""))
+
+
+def _modules(network: Network, match: FamilyMatch, lora: LoRA, base: Release | None) -> dict[str, _Module]:
+    """Returns the modules that ``lora`` adapts, by their names in ``transformers``, without the prefix of the model."""
+    family = FAMILIES.get(_layout_of(base), match.family)
+    adapted = adapted_tensors(network, match, lora, tensors(family, match.written))
+    return {name.removesuffix(".weight"): module for name, module in adapted}
 
 
 # --- export ------------------------------------------------------------------------------------------------
@@ -108,16 +120,20 @@ def write_adapter(
     lora, base, network = provenance.lora, provenance.base, analyse(definition)
     assert lora is not None
     match = match_family(network, tokenizer)
-    modules = _modules(network, match, lora)
+    modules = _modules(network, match, lora, base)
     prepare_folder(folder)
     arrays: dict[str, Array] = {}
     widths: dict[str, int] = {}
+    wrapper = "" if _layout_of(base) in FAMILIES else _layout_of(base)
+    prefix = "model.language_model" if wrapper else match.family.prefix
     for name, module in modules.items():
-        a, b = module.matrices(weights(module.adapter), lora.rank)
-        arrays |= {f"{_PREFIX}{name}.lora_A.weight": a, f"{_PREFIX}{name}.lora_B.weight": b}
-        parent, last = name.split(".")[-2:]
-        # In GPT-2, the attention and the feed-forward network both have a `c_proj`.
-        widths[f"{parent}.{last}" if last == "c_proj" else last] = len(module.targets)
+        a, b = module.matrices(weights, lora.rank)
+        arrays |= {f"{_PREFIX}{prefix}.{name}.lora_A.weight": a, f"{_PREFIX}{prefix}.{name}.lora_B.weight": b}
+        parent, last = f".{name}".split(".")[-2:]
+        # GPT-2 has two modules `c_proj`, and peft would take a shared expert's `up_proj` for that of all experts.
+        widths[f"{parent}.{last}" if last == "c_proj" or parent == "shared_expert" else last] = len(module.parts)
+    # Vision and audio models have modules of the same names. Qwen3.5 also loads without them, and peft then renames the tensors.
+    within = r"model\.(language_model\.|(?=layers))" if wrapper.startswith("qwen") else r"model\.language_model\."
     (folder / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
     write_tokenizer(folder, tokenizer, chat_template, generation or {}, match.written.positions)
     write_card(folder, provenance, licence, library="peft")
@@ -133,7 +149,7 @@ def write_adapter(
         "lora_alpha": alpha,
         "rank_pattern": {name: width * lora.rank for name, width in widths.items() if width > 1},
         "alpha_pattern": {name: width * alpha for name, width in widths.items() if width > 1},
-        "target_modules": list(widths),
+        "target_modules": rf"{within}(.*\.)?({'|'.join(widths)})" if wrapper else list(widths),
         "fan_in_fan_out": match.family.transposed,
         "bias": "none",
         "lora_dropout": 0.0,
@@ -186,6 +202,8 @@ class AdapterFolder:
     folder: Path
     origin: Mapping[str, str | int]
     config: AdapterConfig = field(repr=False)
+    skipped: tuple[str, ...] = ()
+    """The adapted modules outside the language model, such as those of a vision tower. They do not affect text."""
     _stored: Mapping[str, Mapping[str, FileTensor]] = field(repr=False)
     """The tensors ``A`` and ``B`` of each module."""
 
@@ -225,16 +243,19 @@ class AdapterFolder:
             match = match_family(network, tokenizer)
         except InvalidNetwork as error:
             raise InvalidData(f"{self.folder}: the adapter fits no layer of {base.name!r}: {error}") from error
-        every = _modules(network, match, LoRA())
-        if unknown := [name for name in self._stored if name not in every]:
+        present = present_targets(network)
+        every = _modules(network, match, LoRA(targets=sorted(present)), base)
+        bare = {name: bare_name(name, match.family.prefix) for name in self._stored}
+        if unknown := [name for name in bare if bare[name] not in every]:
             raise InvalidData(
                 f"{self.folder}: the adapter of {some(unknown)} fits no layer of {base.name!r}, expected only linear layers of its "
-                f"blocks, such as {next(iter(every))}. Is this its base model? Adapters of embeddings and lm_head are not supported"
+                f"blocks, such as {match.family.prefix}.{next(iter(every))}. Is this its base model? Adapters of embeddings, lm_head, "
+                "routers and experts are not supported"
             )
-        pairs = {(name, t): pair for name in self._stored for t, pair in self._pairs(name, every[name], base.name)}
+        pairs = {part: pair for name in bare for part, pair in self._pairs(name, every[bare[name]], base.name)}
         largest = max(pairs.values(), key=lambda pair: len(pair.a))
         rank, targets = len(largest.a), {target for _, target in pairs}
-        everywhere = targets == {target for module in every.values() for target in module.targets}
+        everywhere = targets == set(filter(LoRA().adapts, present))
         try:
             # Rounded, so that the division and multiplication give an alpha of 16 back as 16.
             alpha = float(f"{largest.scale * rank:.12g}")
@@ -242,15 +263,22 @@ class AdapterFolder:
         except UsageError as error:
             raise InvalidData(f"{self.config.path}: {error}") from error
         adapters: dict[VNodeId, dict[str, Array]] = {}
-        for name, module in _modules(network, match, lora).items():
-            for target, rows in module.targets.items():
+        for name, module in _modules(network, match, lora, base).items():
+            for (adapter, target), rows in module.parts.items():
                 # Ranks and layers that the file lacks get B = 0 and a random A, like a new adapter, so that they can be trained further.
-                random, bound = np.random.RandomState(zlib.crc32(f"{name} {target}".encode())), module.columns**-0.5
-                a = random.uniform(-bound, bound, (rank, module.columns)).astype(np.float32)
-                b = np.zeros((rank, rows.stop - rows.start), np.float32)
-                if (pair := pairs.get((name, target))) is not None:
-                    a[: len(pair.a)], b[: len(pair.b)] = pair.a, pair.b * np.float32(pair.scale * rank / alpha)
-                adapters.setdefault(module.adapter, {}).update({f"{target}.a": a, f"{target}.b": b})
+                seed, columns = zlib.crc32(f"{match.family.prefix}.{name} {target}".encode()), len(module.columns)
+                a = (
+                    np.random.RandomState(seed)
+                    .uniform(-(columns**-0.5), columns**-0.5, (rank, columns))
+                    .astype(np.float32)
+                )
+                b = np.zeros((rank, len(rows)), np.float32)
+                if (pair := pairs.get((adapter, target))) is not None:
+                    a[: len(pair.a), module.columns], b[: len(pair.b)] = (
+                        pair.a,
+                        pair.b * np.float32(pair.scale * rank / alpha),
+                    )
+                adapters.setdefault(adapter, {}).update({f"{target}.a": a, f"{target}.b": b})
         parameters = sum(array.size for own in adapters.values() for array in own.values())
         tokenizer, generation = self._tokenizer(base, tokenizer, match)
         return lora, FittedAdapter(
@@ -265,12 +293,12 @@ class AdapterFolder:
             _adapters=adapters,
         )
 
-    def _pairs(self, name: str, module: _Module, base: str) -> Iterator[tuple[str, _Pair]]:
-        """Reads the matrices of a module, and yields those of each of its targets."""
+    def _pairs(self, name: str, module: _Module, base: str) -> Iterator[tuple[tuple[VNodeId, str], _Pair]]:
+        """Reads the matrices of a module, and yields those of each of its parts."""
         if not self.config.targets(name):
             raise self.config.refusal("target_modules", f"a selection with {name}, which {ADAPTER_WEIGHTS} has")
         rank, matrices = self.config.rank(name), []
-        for letter, shape in (("A", (rank, module.columns)), ("B", (module.rows, rank))):
+        for letter, shape in (("A", (rank, len(module.columns))), ("B", (module.rows, rank))):
             tensor, where = self._stored[name].get(letter), f"{self.folder / ADAPTER_WEIGHTS}: {name}.lora_{letter}"
             if tensor is None or tensor.shape != shape:
                 found = "no such tensor" if tensor is None else f"shape {list(tensor.shape)}"
@@ -282,11 +310,11 @@ class AdapterFolder:
         with np.errstate(over="ignore", invalid="ignore"):  # An upper bound of what merging adds to a weight.
             largest = np.abs(b * np.float32(scale)).max(axis=0) @ np.abs(a)
         finite(largest, f"{self.folder / ADAPTER_WEIGHTS}: the scaled product of {name}.lora_B and lora_A")
-        for target, rows in module.targets.items():
-            # A target needs only the ranks that reach its rows, which undoes the export of several targets as one module.
-            used = b[rows].any(axis=0) if len(module.targets) > 1 and b.any() else np.ones(len(a), bool)
+        for part, rows in module.parts.items():
+            # A part needs only the ranks that reach its rows, which undoes the export of several parts as one module.
+            used = b[rows].any(axis=0) if len(module.parts) > 1 and b.any() else np.ones(len(a), bool)
             if used.any():
-                yield target, _Pair(a=a[used], b=b[rows].T[used], scale=scale)
+                yield part, _Pair(a=a[used], b=b[rows].T[used], scale=scale)
 
     def _tokenizer(self, base: Release, tokenizer: bytes, match: FamilyMatch) -> tuple[bytes, Mapping[str, Any]]:
         """Returns the tokenizer file and generation defaults: the base's, with the changes of the tokenizer in the adapter's folder."""
@@ -315,9 +343,13 @@ def read_adapter(folder: Path, *, origin: Mapping[str, str | int] | None = None)
             others.append(name.removeprefix(_PREFIX))
         else:
             stored.setdefault(matrix[1], {})[matrix[2]] = tensor
+    skipped = tuple(name for name in stored if not is_text_tensor(name))
+    stored = {name: matrices for name, matrices in stored.items() if is_text_tensor(name)}
     if others or not stored:
         raise InvalidData(
-            f"{path}: found {some(others) or 'no tensors'}, expected only lora_A and lora_B of linear layers, below {_PREFIX[:-1]}: "
+            f"{path}: found {some(others) or 'no tensors of a language model'}, expected only lora_A and lora_B of linear layers, below {_PREFIX[:-1]}: "
             "embeddings, biases and whole modules are not supported"
         )
-    return AdapterFolder(folder=folder, origin=origin or hub_cache.origin_of(folder), config=config, _stored=stored)
+    return AdapterFolder(
+        folder=folder, origin=origin or hub_cache.origin_of(folder), config=config, skipped=skipped, _stored=stored
+    )

@@ -130,9 +130,9 @@ class GgufModel:
         arrays: dict[str, Array] = {}
         mappings = (tensor.source for tensor in self._tensors)
         for name, module in adapted_tensors(self._network, self._match, lora, mappings):
-            a, b = module.matrices(weights(module.adapter), lora.rank)
+            a, b = module.matrices(weights, lora.rank)
             # llama.cpp divides alpha by each tensor's own rank, which is the sum of those of its targets.
-            arrays |= {f"{name}.lora_a": a, f"{name}.lora_b": self._adapted(name, b * len(module.targets))}
+            arrays |= {f"{name}.lora_a": a, f"{name}.lora_b": self._adapted(name, b * len(module.parts))}
         header = {"general.type": "adapter", "adapter.type": "lora", "adapter.lora.alpha": lora.alpha}
         self._begin(file, header | metadata, arrays, ())
 

@@ -21,7 +21,7 @@ from dcnr.huggingface.small_files import file_in, read_generation, read_json, re
 from dcnr.huggingface.tensor_map import TensorMap, joined
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, stored_tensors
-from dcnr.huggingface.wrappers import bare_name, is_text_tensor, text_config
+from dcnr.huggingface.wrappers import bare_name, is_text_tensor, model_type_of, text_config
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
@@ -31,6 +31,8 @@ from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
 """Cap on the default row length of sessions. Many models take far longer sequences, for which most machines lack memory in training."""
+LAYOUT = "layout"
+"""Key in a release's origin: the ``model_type`` of an imported model whose modules have other names than those of its export."""
 _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
 """Name suffixes of the buffers in old files, which are not weights and are ignored."""
 
@@ -131,6 +133,8 @@ def read_pretrained(
         remarks.append(
             f"these defaults for generated text are kept for the export, but not followed here: {', '.join(ignored)}"
         )
+    renamed = config.values is not config.outer or not config.family.exported
+    layout = {LAYOUT: model_type_of(config.outer)} if renamed else {}
     return Folder(
         definition=network.definition,
         parameters=network.parameter_count,
@@ -139,7 +143,7 @@ def read_pretrained(
         chat_template=read_template(folder),
         generation=generation,
         licence=read_licence(folder),
-        origin=origin or origin_of(folder),
+        origin={**(origin or origin_of(folder)), **layout},
         ignored=config.ignored,
         remarks=tuple(remarks),
         _tensors=mappings,

@@ -27,13 +27,11 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
     nodes: list[Node] = []
     edges, inputs = list(given.edges), list(given.inputs)
     adapters: dict[VNodeId, Adapter] = {}
-    present: set[str] = set()
-    heads = _output_heads(network)
+    present, heads = present_targets(network), _output_heads(network)
     for node in given.nodes:
         info = network.vnodes[node.id]
         config = {**node.config, "trainable": False} if info.parameters else dict(node.config)
         possible = () if node.id in heads else _targets(network, info)
-        present.update(part.target for part in possible)
         if chosen := [part for part in possible if lora.adapts(part.target)]:
             id = VNodeId(f"{node.id}{SUFFIX}")
             adapters[node.id] = Adapter(vnode=id, scale=lora.scale, parts=tuple(chosen))
@@ -66,6 +64,12 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
         adapters=adapters,
         frozen=frozenset(vnode for vnode, info in network.vnodes.items() if info.parameters),
     )
+
+
+def present_targets(network: Network) -> set[str]:
+    """Returns the names of the LoRA targets that a model has."""
+    layers = network.vnodes.keys() - _output_heads(network)
+    return {part.target for vnode in layers for part in _targets(network, network.vnodes[vnode])}
 
 
 def _output_heads(network: Network) -> set[VNodeId]:
