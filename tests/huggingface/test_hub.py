@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -129,6 +130,22 @@ def test_shards_and_other_formats(hub: Hub) -> None:
     assert found.size_bytes == 20
     folder = downloads.download(found)
     assert {path.name for path in folder.iterdir()} == {"config.json", "model.safetensors.index.json", *shards}
+
+
+def test_shards_without_the_language_model_are_not_downloaded(hub: Hub) -> None:
+    first, second, third = (f"model.safetensors-0000{n}-of-00003.safetensors" for n in (1, 2, 3))
+    files = {
+        "model.visual.pos_embed.weight": first,
+        "mtp.fc.weight": first,
+        "model.visual.merger.norm.weight": second,
+        "model.language_model.norm.weight": second,
+        "lm_head.weight": third,
+    }
+    index = {"model.safetensors.index.json": json.dumps({"weight_map": files}).encode()}
+    hub.models[NAME] = {"config.json": b"{}", **index, first: b"1" * 100, second: b"2" * 10, third: b"3"}
+    found = downloads.find(NAME)
+    assert found.size_bytes == downloads.left_bytes(found) == 11
+    assert {path.name for path in downloads.download(found).iterdir()} == {"config.json", *index, second, third}
 
 
 def test_problems_are_one_sentence(hub: Hub, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

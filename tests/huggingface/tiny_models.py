@@ -258,7 +258,8 @@ def saved(transformers, name, folder, **changes):
             # Gemma 4 does not divide attention scores by sqrt(head_dim). Its trained norms of queries and keys do that.
             gain = 0.5 if name.startswith("gemma4") and key.endswith(("q_norm.weight", "k_norm.weight")) else 1.0
             tensor.add_(torch.randn_like(tensor) * 0.2).mul_(gain)
-    model.save_pretrained(folder)
+    # The "original format" of transformers has one tensor per expert, which Qwen3.5's published files do not.
+    model.save_pretrained(folder, save_original_format=name != "qwen3.5-moe")
     # transformers rewrites the config in its own form, and drops tensors that the published files have but that it does not use.
     (folder / "config.json").write_text(json.dumps(config))
     text = config.get("text_config", {})

@@ -130,6 +130,7 @@ class ReleaseRequests(Requests):
             token = (await self.expect(prepare, m.ReleasePrepared)).token
             await self.data.put_dataset_object(weights_key(sha256), data, token)
             done += len(data)
+            del item, data  # The experts of a block can take gigabytes, which the next object needs.
             if on_progress is not None:
                 on_progress("uploading", done, max(done, pretrained.size_bytes))
         if known is not None and there is not None and TOKENIZER_CONFIG in pretrained.generation:

@@ -76,6 +76,11 @@ def check_common(values: Mapping[str, Any], known: Collection[str], context: int
 
     Returns the length beyond which ``transformers`` would truncate the KV cache, and so compute other logits; ``None`` = there is none.
     """
+    quantization = values.get("quantization_config")
+    if isinstance(quantization, Mapping) and (method := quantization.get("quant_method")):
+        instead = "import the model's BF16 repository, or a GGUF file"
+        expected = f"weights that are not quantized, because {str(method).upper():.20} checkpoints are not supported: {instead}"
+        raise refusal("quantization_config.quant_method", method, expected)
     for name, (supported, expected) in _RESTRICTED.items():
         if name in values and name not in known and values[name] not in supported:
             raise refusal(name, values[name], expected)

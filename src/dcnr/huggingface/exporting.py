@@ -172,7 +172,7 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
     """Find the ``transformers`` family as which a model and its tokenizer can be exported. Raises :class:`InvalidNetwork` if none fits."""
     actual = described(network)
     context = network.definition.inputs[0].shape[0]
-    nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
+    nearest: tuple[tuple[bool, int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
     for family in sorted(_EXPORTED.values(), key=lambda family: not family.is_typical(actual)):
         config = family.write(actual)
         try:
@@ -185,7 +185,8 @@ def match_family(network: Network, tokenizer: bytes) -> FamilyMatch:
                 "found another tokenizer than the one that transformers uses for all models of this family"
             )
         added = sum(getattr(written, bias) and not getattr(actual, bias) for bias in _BIASES)
-        distance = (len(differences), added)
+        # A family that refuses its config has at least one difference, but may have any number.
+        distance = (written is actual, len(differences), added)
         if nearest is None or distance < nearest[0]:
             nearest = (distance, family, config, written, differences)
     assert nearest is not None

@@ -185,6 +185,11 @@ class Qwen35(Family):
             share, given = given.get("partial_rotary_factor", share), {**given, "partial_rotary_factor": 1}
         rope, factor = super()._rope(fields, name, given, head_dim)
         dim = int(head_dim * _rotated_share(name, share, head_dim))
+        if dim < head_dim and not math.isclose(factor, 1.0):
+            # It would apply to the rotated features only, and `attention` has one scale for all.
+            raise refusal(
+                name, fields.value(name), "no YaRN, because its attention factor is not supported with partial RoPE"
+            )
         return replace(rope, dim=dim % head_dim), factor
 
     def _written(self, decoder: DecoderSpec) -> dict[str, Any]:

@@ -107,7 +107,7 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         if others := sorted({tensor.type for tensor in stored.values()} - TENSOR_TYPES.keys()):
             found = f"found tensors of the type {' and '.join(others[:5])}, expected {one_of(TENSOR_TYPES)}"
             raise InvalidData(f"{found}: fetch {source.instead} instead")
-        network = network_of(family, spec, chosen_context(fields, context, context_most))
+        network = network_of(family, spec, chosen_context(fields, spec, context, context_most))
     mappings = tuple(gguf_tensors(family, spec))
     check_tensors(where, "its metadata", network, mappings, {name: tensor.shape for name, tensor in stored.items()})
     types: dict[VNodeId, dict[str, str]] = {}

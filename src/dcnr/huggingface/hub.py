@@ -14,7 +14,7 @@ import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -26,11 +26,11 @@ from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variant_of
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
-from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS
+from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shards
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import lock
 
-WEIGHTS = re.compile(r"model(-\d+-of-\d+)?\.safetensors")
+WEIGHTS = re.compile(r"model((\.safetensors)?-\d+-of-\d+)?\.safetensors")
 """Matches the weight files to download. Other files contain the same weights in other formats or precisions."""
 DESCRIPTION = frozenset(
     {
@@ -188,7 +188,7 @@ def find(name: str, revision: str = "") -> OnHub:
         if TOKENIZER in files or _weights(files) == [ADAPTER_WEIGHTS]
         else DESCRIPTION.union(OTHER_TOKENIZERS)
     )
-    return OnHub(
+    model = OnHub(
         name=name,
         revision=commit,
         licence=licence if isinstance(licence, str) else ", ".join(licence or ()),
@@ -197,6 +197,11 @@ def find(name: str, revision: str = "") -> OnHub:
         ref=revision,
         variants=frozenset(map(variant_of, model_files(files))),
     )
+    if ggufs or len(weights) == 1 or INDEX not in files:
+        return model
+    with _errors(name, revision):
+        unneeded = unneeded_shards(_small_file(model, INDEX))
+    return replace(model, weights=tuple(file for file in weights if file.name not in unneeded) or weights)
 
 
 def _ggufs(name: str, files: Sequence[str], tag: str) -> list[str]:
@@ -259,13 +264,18 @@ def describe(model: OnHub) -> Path:
     if (config := ADAPTER_CONFIG if model.is_adapter else CONFIG) not in model.description:
         raise InvalidData(f"{model.name}: found no {config}, which describes the model")
     with _errors(model.name, model.revision):
-        folder = _snapshot(model)
         for name in model.description:
-            if not (folder / name).is_file():
-                _fetch(model, _file(model.name, model.revision, name), lambda arrived: None)
+            _small_file(model, name)
     if not model.is_adapter:
-        check_tokenizer_format(folder)
-    return folder
+        check_tokenizer_format(_snapshot(model))
+    return _snapshot(model)
+
+
+def _small_file(model: OnHub, name: str) -> Path:
+    """Returns the path of a file in the cache, to which it is downloaded if necessary."""
+    if not (path := _snapshot(model) / name).is_file():
+        _fetch(model, _file(model.name, model.revision, name), lambda arrived: None)
+    return path
 
 
 def left_bytes(model: OnHub) -> int:

@@ -21,7 +21,7 @@ from dcnr.huggingface.small_files import file_in, read_generation, read_json, re
 from dcnr.huggingface.tensor_map import TensorMap, joined
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, stored_tensors
-from dcnr.huggingface.wrappers import bare_name, is_text_tensor, model_type_of, text_config
+from dcnr.huggingface.wrappers import bare_name, model_type_of, text_config
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
@@ -35,6 +35,7 @@ LAYOUT = "layout"
 """Key in a release's origin: the ``model_type`` of an imported model whose modules have other names than those of its export."""
 _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
 """Name suffixes of the buffers in old files, which are not weights and are ignored."""
+_QUERY_SCALING = "beyond it, the model scales its queries by their position, which is not supported"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +114,7 @@ def read_pretrained(
     config = _read_config(folder, context, context_most)
     stored, size = stored_tensors(folder)
     unused = unused_tensors(config.family, config.decoder)
-    stored = {bare_name(key, config.family.prefix): tensor for key, tensor in stored.items() if is_text_tensor(key)}
+    stored = {bare_name(key, config.family.prefix): tensor for key, tensor in stored.items()}
     stored = {key: tensor for key, tensor in stored.items() if key not in unused}
     config = replace(config, decoder=replace(config.decoder, tied=_is_tied(config, stored)))
     network = config.network(name)
@@ -128,6 +129,8 @@ def read_pretrained(
         remarks.append(
             f"neither inference nor training use dropout, so these fields have no effect: {', '.join(dropout)}"
         )
+    if config.cut_at:
+        remarks.append(f"the context length is {config.cut_at:,}: {_QUERY_SCALING}")
     generation = {**read_generation(folder, config.values), **tokenizer.generation}
     if ignored := not_followed(generation):
         remarks.append(
@@ -161,6 +164,8 @@ class _ParsedConfig:
     family: Family
     decoder: DecoderSpec
     context: int
+    cut_at: int
+    """The longest sequence that the family supports, if the config allows longer ones; otherwise 0."""
     ignored: tuple[str, ...]
 
     def network(self, name: str) -> Network:
@@ -176,14 +181,12 @@ def network_of(family: Family, decoder: DecoderSpec, context: int, name: str = "
     return analyse(replace(made.definition, name=name))
 
 
-def chosen_context(fields: ConfigFields, context: int | None, context_most: int) -> int:
+def chosen_context(fields: ConfigFields, decoder: DecoderSpec, context: int | None, context_most: int) -> int:
     """Returns the row length of a model's sessions. Raises :class:`UsageError` if the model has fewer positions than ``context``."""
-    positions = fields.size("max_position_embeddings")
+    positions, limit = decoder.positions, fields.name("max_position_embeddings")
     if context is not None and not 1 <= context <= positions:
-        raise UsageError(
-            f"context: found {context}, expected 1 to {positions} ({fields.name('max_position_embeddings')})",
-            argument="context",
-        )
+        limit = limit if positions == fields.size("max_position_embeddings") else _QUERY_SCALING
+        raise UsageError(f"context: found {context}, expected 1 to {positions} ({limit})", argument="context")
     return context or min(positions, context_most)
 
 
@@ -197,7 +200,8 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     family = family_of(values)
     fields: ConfigFields = family.fields(values)
     decoder = family.read(fields)
-    context = chosen_context(fields, context, context_most)
+    context = chosen_context(fields, decoder, context, context_most)
+    cut_at = decoder.positions * (decoder.positions < fields.size("max_position_embeddings"))
     window = check_common(values, fields.known, context)
     if window is not None and not decoder.learned_positions:
         decoder = replace(decoder, positions=min(decoder.positions, window))
@@ -207,6 +211,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
         family=family,
         decoder=decoder.within(decoder.positions),
         context=context,
+        cut_at=cut_at,
         ignored=unknown_fields(values, fields.known),
     )
 
@@ -262,8 +267,8 @@ def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) ->
     """Assembles a VNode's parameters from their tensors in the files."""
     slices: dict[str, dict[int, Array]] = {}
     for tensor in parts:
-        file = stored[tensor.name]
-        for parameter, first, values in tensor.pieces(file.read()):
+        file, by_columns = stored[tensor.name], tensor.share is not None and tensor.share[0] == 1
+        for parameter, first, values in tensor.pieces(file.read(scattered=by_columns)):
             slices.setdefault(parameter, {})[first] = finite(values, f"{file.path}: {tensor.name}")
     return {parameter: joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in slices.items()}
 

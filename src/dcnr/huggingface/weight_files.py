@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import mmap
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -18,6 +19,7 @@ from safetensors import SafetensorError, safe_open
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
+from dcnr.huggingface.wrappers import is_text_tensor
 from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header, header_end, read_header
 
@@ -44,12 +46,19 @@ class FileTensor:
     shape: tuple[int, ...]
     first: int
     """Offset of the tensor's first byte in the file."""
+    size_bytes: int
 
-    def read(self) -> Array:
-        """Load the tensor. A large one is mapped read-only, so that the system can evict its pages. Raises :class:`InvalidData`."""
+    def read(self, *, scattered: bool = False) -> Array:
+        """Load the tensor. A large one is mapped read-only, so that the system can evict its pages. Raises :class:`InvalidData`.
+
+        ``scattered``: only a few columns will be used, for which read-ahead would load all rows in full.
+        """
         try:
             if math.prod(self.shape) >= _MAPPED_VALUES:
-                return np.asarray(np.memmap(self.path, DTYPES[self.dtype], "r", self.first, self.shape))
+                mapped = np.memmap(self.path, DTYPES[self.dtype], "r", self.first, self.shape)
+                if scattered and isinstance(mapped.base, mmap.mmap) and hasattr(mmap, "MADV_RANDOM"):
+                    mapped.base.madvise(mmap.MADV_RANDOM)
+                return np.asarray(mapped)
             values = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
             return values.reshape(self.shape)
         except (OSError, ValueError) as error:
@@ -74,12 +83,21 @@ def finite(array: Array, where: str) -> Array:
 
 
 def stored_tensors(folder: Path) -> tuple[dict[str, FileTensor], int]:
-    """All tensors of a folder's weights, and the size of their files in bytes. Raises :class:`InvalidData`."""
+    """The tensors of a folder's language model, and the bytes of their files without other tensors. Raises :class:`InvalidData`."""
     tensors: dict[str, FileTensor] = {}
     paths = _paths(folder)
     for path in paths:
         tensors |= tensors_in(path)
-    return tensors, sum(path.stat().st_size for path in paths)
+    skipped = [tensors.pop(name) for name in list(tensors) if not is_text_tensor(name)]
+    return tensors, sum(path.stat().st_size for path in paths) - sum(tensor.size_bytes for tensor in skipped)
+
+
+def unneeded_shards(index: Path) -> set[str]:
+    """Returns the files of a shard index that have no tensor of the language model. Raises :class:`InvalidData` unless it is JSON."""
+    files = read_json(index).get("weight_map")
+    if not isinstance(files, dict):
+        return set()
+    return set(map(str, files.values())) - {str(file) for name, file in files.items() if is_text_tensor(name)}
 
 
 def _paths(folder: Path) -> list[Path]:
@@ -98,7 +116,7 @@ def _paths(folder: Path) -> list[Path]:
         isinstance(name, str) and Path(name).name == name for name in names.values()
     ):
         raise InvalidData(f"{index}: found no field weight_map that names the file of each tensor")
-    paths = [file_in(folder, name) for name in sorted(set(names.values()))]
+    paths = [file_in(folder, name) for name in sorted(set(names.values()) - unneeded_shards(index))]
     missing = [path.name for path in paths if not path.is_file()]
     if missing:
         raise InvalidData(
@@ -126,9 +144,10 @@ def tensors_in(path: Path) -> dict[str, FileTensor]:
     header.pop("__metadata__", None)
     return {
         name: FileTensor(
-            path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=start + entry["data_offsets"][0]
+            path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=start + first, size_bytes=end - first
         )
         for name, entry in header.items()
+        for first, end in [entry["data_offsets"]]
     }
 
 
