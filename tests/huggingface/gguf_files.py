@@ -28,7 +28,9 @@ def rewritten(file, target, metadata=None, tensors=None):
     """Writes a copy with other keys and tensors. ``None`` removes one. A tensor is a float32 array, or its bytes and its type's name."""
     header = read_header([local_part(file)])
     values = header.metadata | (metadata or {})
-    arrays = {name: (one.rows(0, one.shape[0]), one.type) for name, one in header.tensors.items()}
+    arrays = {
+        name: (one.rows(0, one.shape[0]).reshape(*one.shape[:-1], -1), one.type) for name, one in header.tensors.items()
+    }
     arrays |= {name: arrays[name][0].view("<f4").ravel() for name, one in header.tensors.items() if not one.shape[1:]}
     writer = gguf.GGUFWriter(target, values.pop("general.architecture"))
     for key, value in values.items():

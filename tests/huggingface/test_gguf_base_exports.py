@@ -15,7 +15,7 @@ from dcnr.cli import export
 from dcnr.cli.main import app
 from dcnr.client.weights import AsyncWeights
 from dcnr.huggingface.adapters import read_adapter
-from dcnr.huggingface.families import FAMILIES
+from dcnr.huggingface.families import FAMILIES, family_of
 from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -27,6 +27,7 @@ from tests.huggingface.gguf_files import run
 from tests.huggingface.logits import logits
 from tests.huggingface.objects import object_of
 from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, YARN, Weights, changed, header, reading, split
+from tests.huggingface.tiny_models import TINY
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -110,7 +111,9 @@ def distance(weights, file, *options):
 
 
 def test_every_architecture_is_tested():
-    assert {FAMILIES[name].gguf for name, _, _ in CASES.values()} == {family.gguf for family in FAMILIES.values()}
+    """Here, or with the tiny models in ``test_gguf_families.py``."""
+    tested = [*(FAMILIES[name] for name, _, _ in CASES.values()), *map(family_of, TINY.values())]
+    assert {family.gguf for family in tested} == {family.gguf for family in FAMILIES.values()}
 
 
 @pytest.mark.parametrize("case", CASES)

@@ -118,11 +118,6 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
     path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
 
 
-def file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
-    """Assembles one tensor of an exported file from the parameters of its VNode."""
-    return tensor.to_file(parameters)
-
-
 def file_tensors(
     mappings: Iterable[TensorMap], weights: Callable[[VNodeId], Mapping[str, Array]], folder: Path
 ) -> Iterator[tuple[TensorMap, Array]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -10,17 +11,19 @@ from itertools import groupby
 from typing import Any
 
 import gguf
+import numpy as np
 
 from dcnr.errors import InvalidData, InvalidNetwork
 from dcnr.huggingface import hub
-from dcnr.huggingface.families import TensorMap
 from dcnr.huggingface.fields import CONFIG, one_of
-from dcnr.huggingface.gguf_architecture import config_fields, family_in, read_decoder, without_ollama_dialect
-from dcnr.huggingface.gguf_layout import NAMES, ROPE_FACTORS, gguf_tensors, reordered
+from dcnr.huggingface.gguf_architecture import config_fields, family_in, read_decoder
+from dcnr.huggingface.gguf_dialects import text_model, unmerged
+from dcnr.huggingface.gguf_layout import file_shape, gguf_tensors, is_matrix, unread_tensors
 from dcnr.huggingface.gguf_reader import GgufTensor, read_header
 from dcnr.huggingface.gguf_sources import GgufSource, on_hub
 from dcnr.huggingface.gguf_tokenizer import read_text
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
+from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
@@ -43,8 +46,6 @@ class GgufImport(ModelDescription):
     remarks: tuple[str, ...]
     """Notes on the import for the user, as sentences."""
     _source: GgufSource = field(repr=False)
-    _architecture: str = field(repr=False)
-    _head_dim: int = field(repr=False)
     _tensors: tuple[tuple[TensorMap, GgufTensor], ...] = field(repr=False)
 
     def fetched(self, progress: hub.Progress | None = None) -> GgufImport:
@@ -53,8 +54,10 @@ class GgufImport(ModelDescription):
         if self._source.on_hub is not None:
             hub.download(self._source.on_hub, progress)
             model = read_gguf(on_hub(self._source.on_hub), context=declared_length(self.definition))
-        for _, tensor in model._tensors:
-            for rows in model._rows(tensor, 0, tensor.shape[0]):
+        for mapping, tensor in {pair[0].name: pair for pair in model._tensors}.values():
+            for rows in _chunks(tensor):
+                if mapping.negative_exp and (_values(rows, tensor) >= 0).any():
+                    raise InvalidData(f"{tensor.part.name}: {tensor.name}: found 0 or more, expected negative numbers")
                 done += rows.nbytes
                 if progress is not None:
                     progress("reading", done, model.size_bytes)
@@ -64,37 +67,60 @@ class GgufImport(ModelDescription):
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
         network = analyse(self.definition)
         for vnode, group in groupby(self._tensors, lambda pair: pair[0].vnode):
-            yield vnode, self._object(network.vnodes[vnode], dict(group))
+            yield vnode, _object(network.vnodes[vnode], dict(group))
 
-    def _object(self, info: VNodeInfo, tensors: Mapping[TensorMap, GgufTensor]) -> bytes:
-        pieces = []
-        for mapping, tensor in tensors.items():
-            begin = 0
-            for parameter, first, count in mapping.parts:
-                pieces.append((parameter, first, tensor, begin, count))
-                begin += count
-        specs = {spec.name: spec for spec in sorted(info.parameters, key=lambda spec: spec.name)}
-        stream = io.BytesIO()  # It hands over its buffer without a copy.
-        stream.write(encode_header([weight_entry(spec) for spec in specs.values()]))
-        for parameter, _, tensor, begin, count in sorted(pieces, key=lambda piece: piece[:2]):
-            for rows in self._rows(tensor, begin, count):
-                typed = specs[parameter].tensor_type
-                stream.write(
-                    (rows if typed else gguf.dequantize(rows, gguf.GGMLQuantizationType[tensor.type])).tobytes()
-                )
-        return stream.getvalue()
 
-    def _rows(self, tensor: GgufTensor, begin: int, count: int) -> Iterator[Array]:
-        """Yields chunks of a tensor's rows, as bytes in DCNR's order."""
-        step = self._head_dim * max(1, _CHUNK_BYTES * tensor.shape[0] // tensor.size_bytes // self._head_dim)
-        for first in range(begin, begin + count, step):
-            rows = tensor.rows(first, min(step, begin + count - first))
-            yield reordered(self._architecture, tensor.name, rows, self._head_dim, to_file=False)
+def _object(info: VNodeInfo, tensors: Mapping[TensorMap, GgufTensor]) -> bytes:
+    specs = sorted(info.parameters, key=lambda spec: spec.name)
+    stream = io.BytesIO()  # It hands over its buffer without a copy.
+    end, places = stream.write(encode_header([weight_entry(spec) for spec in specs])), {}
+    for spec in specs:
+        places[spec.name] = end
+        end += TENSOR_TYPES[spec.tensor_type or "F32"].row_bytes(math.prod(spec.shape))
+    stream.seek(end - 1)
+    stream.write(b"\0")
+    for mapping, tensor in tensors.items():
+        with stream.getbuffer() as buffer:
+            _copy_rows(mapping, _share(mapping, tensor), buffer, places, matrix=is_matrix(info, mapping))
+    return stream.getvalue()
+
+
+def _copy_rows(
+    mapping: TensorMap, tensor: GgufTensor, buffer: memoryview, places: Mapping[str, int], *, matrix: bool
+) -> None:
+    """Writes a tensor's rows into the parameters, which begin at ``places`` in ``buffer``. A ``matrix`` keeps its type."""
+    order, done = mapping.row_order(), 0
+    for chunk in _chunks(tensor):
+        rows = chunk.reshape(-1, tensor.size_bytes // mapping.row_count)
+        rows = rows if matrix else mapping.from_file(_values(rows, tensor)).view(np.uint8)
+        targets, done = order[done : done + len(rows)], done + len(rows)
+        for parameter, first, count in mapping.parts:
+            inside = (targets >= 0) & (targets < count)
+            stored: Array = np.ndarray((first + count, rows.shape[1]), np.uint8, buffer, places[parameter])
+            stored[first + targets[inside]] = rows[inside]
+            targets = targets - count
+
+
+def _share(mapping: TensorMap, tensor: GgufTensor) -> GgufTensor:
+    """Returns the part of a tensor that belongs to the mapping's VNode."""
+    axis, index, count = mapping.share or (0, 0, 1)
+    return tensor if count == 1 else tensor.piece(axis, index * (size := tensor.shape[axis] // count), size)
+
+
+def _chunks(tensor: GgufTensor) -> Iterator[Array]:
+    """Yields the bytes of a tensor, some entries of its first dimension at a time."""
+    step = max(1, _CHUNK_BYTES // (tensor.stride_bytes or tensor.size_bytes // tensor.shape[0]))
+    for first in range(0, tensor.shape[0], step):
+        yield tensor.rows(first, min(step, tensor.shape[0] - first))
+
+
+def _values(rows: Array, tensor: GgufTensor) -> Array:
+    return gguf.dequantize(rows, gguf.GGMLQuantizationType[tensor.type])
 
 
 def read_gguf(source: GgufSource, *, context: int | None = None, context_most: int = CONTEXT) -> GgufImport:
     """Reads all that a GGUF model's header says, which needs no download. Arguments and errors: as :func:`~.importing.read_pretrained`."""
-    header = without_ollama_dialect(read_header(source.parts))
+    header = text_model(read_header(source.parts))
     metadata, where = header.metadata, str(source.place.get("ollama", source.parts[0].name))
     with _about(where):
         family = family_in(metadata)
@@ -103,20 +129,28 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         text = read_text(metadata, spec.vocab)
         if len(text.chat_template) > TEMPLATE_CHARACTERS:
             raise InvalidData(f"found a chat template of more than {TEMPLATE_CHARACTERS:,} characters")
-        stored = {name: tensor for name, tensor in header.tensors.items() if name != ROPE_FACTORS}
+        unread = unread_tensors(family, spec)
+        stored = {name: tensor for name, tensor in header.tensors.items() if name not in unread}
         if others := sorted({tensor.type for tensor in stored.values()} - TENSOR_TYPES.keys()):
             found = f"found tensors of the type {' and '.join(others[:5])}, expected {one_of(TENSOR_TYPES)}"
             raise InvalidData(f"{found}: fetch {source.instead} instead")
         network = network_of(family, spec, chosen_context(fields, spec, context, context_most))
     mappings = tuple(gguf_tensors(family, spec))
+    shapes = {one.name: file_shape(network.vnodes[one.vnode], one) for one in mappings}
+    stored = unmerged(stored, shapes)
     check_tensors(where, "its metadata", network, mappings, {name: tensor.shape for name, tensor in stored.items()})
     types: dict[VNodeId, dict[str, str]] = {}
     for mapping in mappings:
-        tensor = stored[mapping.name]
-        if len(tensor.shape) == 2 and not tensor.name.startswith(NAMES["positions"]):
+        tensor = _share(mapping, stored[mapping.name])
+        if is_matrix(network.vnodes[mapping.vnode], mapping):
             types.setdefault(mapping.vnode, {}).update((name, tensor.type) for name, _, _ in mapping.parts)
         elif len(tensor.shape) == 1 and TENSOR_TYPES[tensor.type].quantized:
             raise InvalidData(f"{where}: {tensor.name}: found the type {tensor.type}, expected F32, F16 or BF16")
+    remarks = [*source.remarks, *text.remarks]
+    if "ollama" in source.place and not text.chat_template:
+        remarks.append(
+            "the file has no chat template, and Ollama's is not imported: for chats, take a file from the hub"
+        )
     licence = _text(metadata, "license")
     largest = max(stored.values(), key=lambda tensor: tensor.size_bytes * tensor.name.startswith("blk."))
     origin = {"quantization": _FILE_TYPES.get(str(metadata.get("general.file_type")), largest.type)}
@@ -133,10 +167,8 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         or licence
         or (source.on_hub.licence if source.on_hub else ""),
         origin=origin,
-        remarks=(*source.remarks, *text.remarks),
+        remarks=tuple(remarks),
         _source=source,
-        _architecture=family.gguf,
-        _head_dim=spec.head_dim,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
     )
 

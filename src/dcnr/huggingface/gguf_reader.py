@@ -50,17 +50,35 @@ class GgufTensor:
     first: int
     """Offset of the tensor's first byte in the file."""
     size_bytes: int
+    stride_bytes: int = 0
+    """Distance between the entries of the first dimension, in a :meth:`piece` that has other bytes between them."""
+
+    def piece(self, axis: int, begin: int, count: int) -> GgufTensor:
+        """Returns a range of the first or the second dimension as a tensor. Raises :class:`InvalidData` if that would cut a block."""
+        if axis == len(self.shape) - 1 and (begin % (block := TENSOR_TYPES[self.type].block) or count % block):
+            raise InvalidData(
+                f"{self.part.name}: {self.name}: found {self.type} with parts of {count} values, expected a type whose blocks fit them"
+            )
+        return replace(
+            self,
+            shape=(*self.shape[:axis], count, *self.shape[axis + 1 :]),
+            first=self.first + self.size_bytes * begin // math.prod(self.shape[: axis + 1]),
+            size_bytes=self.size_bytes * count // self.shape[axis],
+            stride_bytes=axis * self.size_bytes // self.shape[0],
+        )
 
     def rows(self, first: int, count: int) -> Array:
         """Reads entries of the first dimension as bytes [count, bytes of one]. Raises :class:`InvalidData` if a float is not finite."""
         row_bytes = self.size_bytes // self.shape[0]
-        data = np.frombuffer(self.part.read(self.first + first * row_bytes, count * row_bytes), np.uint8)
+        stride = self.stride_bytes or row_bytes
+        read = self.part.read(self.first + first * stride, (count - 1) * stride + row_bytes)
+        data = np.ascontiguousarray(np.ndarray((count, row_bytes), np.uint8, read, strides=(stride, 1)))
         kind = TENSOR_TYPES[self.type]
         if not np.isfinite(scales_of(data, kind) if kind.quantized else widened(data.view(kind.dtype))).all():
             raise InvalidData(
                 f"{self.part.name}: {self.name}: found NaN or infinity, expected finite numbers: fetch or convert the file again"
             )
-        return data.reshape(count, row_bytes)
+        return data
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ import tokenizers
 from gguf import TokenType
 
 from dcnr.errors import UsageError
-from dcnr.huggingface.gguf_file import Metadata, refusal
+from dcnr.huggingface.gguf_hyperparameters import Metadata, refusal
 from dcnr.huggingface.gguf_tokenizer_table import (
     BYTES,
     END_KEYS,

@@ -60,7 +60,7 @@ class Layout:
     experts: str = "fused"
     """The tensors of experts: ``separate`` (three per expert), ``stacked`` (three in all), ``fused`` (``gate_up`` and ``down``)."""
     llama_cpp: bool = False
-    """Whether files have llama.cpp's forms: tiled value heads, -exp(a_log), and no axes of size 1."""
+    """Whether files have llama.cpp's forms: tiled value heads, -exp(a_log), and a convolution with two axes."""
 
 
 def tensors(layout: Layout, decoder: DecoderSpec) -> Iterator[TensorMap]:
@@ -188,7 +188,7 @@ class _Tensors:
     def experts(self, experts: ExpertsSpec) -> Iterator[TensorMap]:
         count, dim, parallel = experts.count, self._decoder.dim, experts.dense == "parallel"
         if experts.dense == "shared":
-            yield self._weight("shared_weight", 1, reshaped=(dim,) * self._layout.llama_cpp)
+            yield self._weight("shared_weight", 1)
         if parallel:
             yield from self.norm("dense_end_norm")
             yield self.whole(self.names["router_norm"], "router_norm", dim)
