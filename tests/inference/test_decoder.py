@@ -69,6 +69,19 @@ def _odd():
     return graph
 
 
+def _shared():
+    """The layers of Gemma 4. The last two attend to the cache of the first, and the second of them takes it from a broadcast."""
+    graph = Graph("test", "float32", "")
+    x = graph.embedder(graph.input("tokens", [CONTEXT], "int64", column="tokens"), vocab_size=70, dim=32)
+    options = {"num_heads": 4, "qk_norm": "rms", "rope_frequencies": 3}
+    y, kv = graph.attention_with_kv(x, num_kv_heads=2, head_dim=16, value_norm=True, values_from_keys=True, **options)
+    x = graph.scale(x + y, learned=True)
+    x += graph.shared_attention(x, kv, window=70, **options)
+    x += graph.shared_attention(x, graph.broadcast(kv)[1], output_gate=True, **options)
+    graph.output("logits", graph.linear(x, out_dim=70, softcap=2.0))
+    return graph
+
+
 MODELS = {
     "no attention": _without_attention,
     "gpt": lambda: gpt(**SIZES),
@@ -85,6 +98,9 @@ MODELS = {
     "llama3 rope": lambda: _attention(rope_scaling=8.0, rope_type="llama3", rope_original_len=64),
     "yarn rope": lambda: _attention(rope_scaling=4.0, rope_type="yarn", rope_original_len=64),
     "without projection": lambda: _attention(output_projection=False),
+    "gated, with partial rope": lambda: _attention(output_gate=True, rope_dim=6, head_dim=15, qkv_bias=True),
+    "values from keys": lambda: _attention(values_from_keys=True, num_kv_heads=2),
+    "shared keys and values": _shared,
     "single head": lambda: _single_head(bias=True),
     "single head without rope": lambda: _single_head(position_encoding="none"),
     "other types": _odd,
@@ -135,6 +151,8 @@ def test_logits_are_those_of_training(name):
         ("normalised heads", "float32"),
         ("window over blocks", "int8"),
         ("other types", "int8"),
+        ("gated, with partial rope", "float32"),
+        ("shared keys and values", "float32"),
     ],
 )
 def test_the_fallback_computes_the_same_model_and_is_batch_invariant(name, precision):
@@ -168,7 +186,9 @@ def test_the_table_of_types_with_a_kernel_is_complete():
 
 
 @pytest.mark.parametrize("precision", WEIGHT_FORMATS)
-@pytest.mark.parametrize("name", ["llama with a tied head", "gpt", "published", "grouped heads"])
+@pytest.mark.parametrize(
+    "name", ["llama with a tied head", "gpt", "published", "grouped heads", "shared keys and values"]
+)
 def test_admission_counts_the_bytes_that_the_decoder_has(name, precision, tmp_path):
     network, weights, _, _ = _model(name)
     model = Decoder(network, weights, precision=precision, packed=CacheFile(tmp_path / "packed"))

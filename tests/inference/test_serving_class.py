@@ -27,7 +27,7 @@ def test_each_precision_has_one_class_for_all_threads():
 
 
 def test_a_machine_that_computes_one_other_bit_falls_back_and_says_why(monkeypatch):
-    monkeypatch.setattr("dcnr.inference.layers.base_attention._QK_EPS", 2e-6)
+    monkeypatch.setattr("dcnr.inference.layers.base_attention.QK_EPS", 2e-6)
     backend = find_backend("int8", 2)
     assert (backend.target, backend.threads) == (None, 2)
     assert "known-answer test of the family base in int8" in backend.fallback

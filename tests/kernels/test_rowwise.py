@@ -86,11 +86,19 @@ def test_softmax(seed, rows, width, magnitude, factor):
 
 
 @SEEDED
-@given(SEEDS, ROWS, st.integers(1, 3), WIDTHS, MAGNITUDES)
-def test_rotate(seed, rows, heads, width, magnitude):
-    x, cos_sin = noise(seed, rows, heads, 2, width, magnitude=magnitude), noise(seed + 1, rows, 2, width)
-    (a, b), (cos, sin) = np.moveaxis(x, 2, 0), np.moveaxis(cos_sin[:, None], 2, 0)
-    assert np.array_equal(
-        run(rowwise.rotate, x=x, cos_sin=cos_sin, direction=1.0)["x"],
-        np.stack([a * cos - b * sin, b * cos + a * sin], 2),
-    )
+@given(SEEDS, ROWS, st.integers(1, 3), WIDTHS, st.sampled_from([(0, 0), (0, 7), (40, 40)]), MAGNITUDES)
+def test_rotate(seed, rows, heads, width, gaps, magnitude):
+    distance = width + gaps[0]
+    x = noise(seed, rows, heads, distance + width + gaps[1], magnitude=magnitude)
+    cos_sin, expected = noise(seed + 1, rows, 2, width), x.copy()
+    (a, b), (cos, sin) = (x[..., at : at + width] for at in (0, distance)), np.moveaxis(cos_sin[:, None], 2, 0)
+    expected[..., :width], expected[..., distance : distance + width] = a * cos - b * sin, b * cos + a * sin
+    assert np.array_equal(run(rowwise.rotate, x=x, distance=distance, cos_sin=cos_sin, direction=1.0)["x"], expected)
+
+
+@SEEDED
+@given(SEEDS, ROWS, WIDTHS, MAGNITUDES)
+def test_softcap(seed, rows, width, magnitude):
+    x = noise(seed, rows, width, magnitude=magnitude)
+    expected = 30 * np.tanh(x.astype(float) / 30)
+    np.testing.assert_allclose(run(rowwise.softcap, x=x, cap=30.0)["x"], expected, rtol=0, atol=1e-5)

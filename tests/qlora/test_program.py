@@ -10,6 +10,7 @@ from dcnr.compute.gradients import Gradients
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
+from dcnr.inference.layers import variants
 from dcnr.inference.layers.base import FAMILY
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -36,6 +37,13 @@ def every_kernel(graph, x):
     return graph.linear(FAMILY.test_layers(graph, x), out_dim=VOCABULARY)
 
 
+def every_variant(graph, x):
+    x = variants.FAMILY.test_layers(graph, graph.linear(x, out_dim=70))
+    _, kv = graph.attention_with_kv(x, num_heads=2, head_dim=8, output_projection=False, dim=16)
+    x += graph.shared_attention(x, kv, num_heads=4) + graph.shared_attention(x, kv, num_heads=2, output_gate=True)
+    return graph.linear(x, out_dim=VOCABULARY, softcap=1.5)
+
+
 def copies(graph, x):
     cube = graph.reshape(graph.linear(x, out_dim=60), target_shape=[CONTEXT, 3, 4, 5])
     mixed = graph.linear(graph.transpose(cube, axes=[0, 2, 3, 1]), out_dim=2)
@@ -47,6 +55,7 @@ def copies(graph, x):
 SIZES = {"layers": 2, "dim": 48, "heads": 4, "vocab": VOCABULARY, "context": CONTEXT}
 MODELS = {
     "every kernel": lambda: with_layers(every_kernel, label_smoothing=0.1, z_loss=0.01, ignore_index=2),
+    "every variant": lambda: with_layers(every_variant, label_smoothing=0.1, z_loss=0.01),
     "copies, and no head": lambda: with_layers(copies),
     "llama": lambda: templates.llama(**SIZES),
     "published, with dropout": lambda: templates.published(**SIZES),
@@ -88,7 +97,7 @@ def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
     assert passes[0].correct == done.correct
     assert gradients.keys() == expected.keys()
     for key, values in expected.items():
-        assert np.linalg.norm(gradients[key] - values) < 0.005 * np.linalg.norm(values), key
+        assert np.linalg.norm(gradients[key] - values) <= 0.005 * np.linalg.norm(values), key
 
 
 @pytest.mark.parametrize("name", MODELS)

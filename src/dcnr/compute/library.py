@@ -288,11 +288,13 @@ class _HeadCrossEntropy(torch.autograd.Function):
     @staticmethod
     def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor | None, ...]:
         x, weight, classes, counts, sums = ctx.saved_tensors
-        *_, chunk, softcap = ctx.settings
+        smoothing, z, chunk, softcap = ctx.settings
         # Without another reference, autograd takes the gradients over instead of copying them.
         saved, ctx.gradients = ctx.gradients, None
         if saved is None or not torch.equal(saved.gradient, grads[0]):
-            saved = _HeadGradients(x, weight, classes, counts, *ctx.settings, grads[0], ctx.needs_input_grad[1])
+            saved = _HeadGradients(
+                x, weight, classes, counts, smoothing, z, chunk, softcap, grads[0], ctx.needs_input_grad[1]
+            )
             for first in range(0, x.shape[0], chunk):
                 rows = slice(first, first + chunk)
                 saved.add(rows, _logits(x[rows], weight, softcap), sums[rows])

@@ -17,7 +17,7 @@ from dcnr.kernels.matrix import Matrix, Parameter, read_rows
 from dcnr.kernels.program import Operation
 from dcnr.kernels.target import Target
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.kv_cache_support import matrices_of, state_of
+from dcnr.model.kv_cache_support import matrices_of, state_key, state_of
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import WeightFormat
@@ -120,6 +120,7 @@ class Compiler:
     operations: list[Operation] = field(default_factory=list)
     ropes: dict[Rope, tuple[RopeTable, NDArray]] = field(default_factory=dict)
     """For each kind of RoPE, its table and the buffer that gets the table's rows for the step's positions."""
+    states: dict[tuple[VNodeId, int], list[NDArray]] = field(default_factory=dict)
     _temporaries: dict[tuple[Any, ...], NDArray] = field(default_factory=dict)
 
     @property
@@ -128,8 +129,13 @@ class Compiler:
         return len(self.locations)
 
     def call(self, kernel: Kernel, **arguments: NDArray | float) -> None:
-        assert self.backend.target is not None
-        self.operations.append(kernel.bind(self.backend.target, **arguments))
+        """Appends a kernel call. Without kernels, it must be one that :func:`dcnr.inference.torch_layers.by_row` knows."""
+        if self.backend.target is None:
+            from dcnr.inference import torch_layers
+
+            self.operations.append(torch_layers.by_row(kernel, arguments))
+        else:
+            self.operations.append(kernel.bind(self.backend.target, **arguments))
 
     def take_operations(self) -> list[Operation]:
         """Returns the operations so far, and starts a new list."""
@@ -140,10 +146,13 @@ class Compiler:
         return self.matrices[" ".join(self.weights.keys(info, *names))]
 
     def state(self, info: VNodeInfo) -> list[NDArray]:
-        """Allocates the state that a VNode's type declares: [pages, *shape, PAGE] if it is per token, and otherwise [slots, *shape]."""
+        """Allocates the state that a VNode's type declares: [pages, *shape, PAGE] if it is per token, and otherwise [slots, *shape].
+
+        VNodes that attend to the same keys and values get the same arrays.
+        """
         assert self.kv_cache is not None
-        arrays = []
-        for spec in state_of(info):
+        arrays = self.states.setdefault(state_key(self.weights.network, info), [])
+        for spec in () if arrays else state_of(info):
             dtype = self.format.activation_dtype if spec.quantized else "float32"
             if spec.per == "token":
                 arrays.append(self.kv_cache.claim((*spec.shape, PAGE), dtype))
@@ -169,16 +178,17 @@ class Compiler:
         return aligned(like.shape, np.float32)
 
     def rope(self, rope: Rope) -> NDArray:
-        """The buffer [tokens, 2, head size / 2] with the cosines and sines of the step's positions."""
+        """The buffer [tokens, 2, pairs] with the cosines and sines of the step's positions."""
         if rope not in self.ropes:
-            self.ropes[rope] = RopeTable(rope), aligned((self.tokens, 2, rope.size // 2), np.float32)
+            self.ropes[rope] = RopeTable(rope), aligned((self.tokens, 2, rope.pairs), np.float32)
         return self.ropes[rope][1]
 
 
 Backward = Callable[[NDArray], Sequence[NDArray]]
 """Appends the operations that compute the gradients of a VNode's inputs from that of its output, which stays unchanged, and returns them."""
 Layer = Callable[[Compiler, VNodeInfo, Sequence[NDArray], NDArray], Backward | None]
-"""Appends the operations that compute a VNode's output from its inputs. Returns its backward pass, if it has one."""
+"""Appends the operations that compute a VNode's output from its inputs. Returns its backward pass, if it has one. Further outputs, and
+their gradients, are further arguments of the two."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +201,8 @@ class KernelFamily:
     """The node types whose layers also work where no kernel can be used. All others then run their training code."""
     test_layers: Callable[[Graph, Symbol], Symbol]
     """Adds VNodes that run every kernel of the family to the known-answer model, whose embeddings [tokens, 70] they get."""
+    test_head: Mapping[str, float] = field(default_factory=dict)
+    """Config of the known-answer model's output head."""
     known_answer: str = ""
     """Digest of the known-answer test with float32 weights. The base family has one in each weight format instead."""
     training_answer: str = ""

@@ -23,7 +23,7 @@ from dcnr.kernels.packing import CacheFile, load_matrices
 from dcnr.kernels.program import Operation, programs
 from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
-from dcnr.model.kv_cache_support import serving_bytes, state_of, why_no_kv_cache
+from dcnr.model.kv_cache_support import serving_bytes, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
@@ -38,7 +38,7 @@ class _Programs(NamedTuple):
 
     whole: list[Callable[[int], None]]
     body: list[Callable[[int], None]]
-    """The operations up to the last VNode with state, which every token needs."""
+    """The operations up to the last VNode with state of its own, which every token needs."""
     head: list[Callable[[int], None]]
     """The later operations, which only a token's logits need."""
 
@@ -124,6 +124,7 @@ class Decoder:
             vnode = info.node.id
             inputs = [self._tokens if source is None else buffers[source] for source in sources[vnode]]
             values = [(vnode, slot) for slot in range(len(info.outputs))]
+            states = len(compiler.states)
             if is_view(info):
                 for value in values:
                     buffers.share(value, inputs[0])
@@ -131,11 +132,11 @@ class Decoder:
                 add_layer(compiler, info, inputs, [buffers.allocate(value) for value in values])
             for source in filter(None, sources[vnode]):
                 buffers.release(source)
-            if state_of(info):
+            if len(compiler.states) > states:
                 split, self._live = len(compiler.operations), [self._tokens, self._locations, *buffers.live()]
         self._outputs = [buffers[value] for value in results]
         self._operations, self._split, self._sites = compiler.operations, split, compiler.adapter_sites
-        self._live.append(self._owners)
+        self._live += self._owners, *(cos_sin for _, cos_sin in compiler.ropes.values())
 
     # --- adapters --------------------------------------------------------------------------------------------
 

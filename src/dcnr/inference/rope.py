@@ -20,19 +20,20 @@ _TERMS: Final = 12
 
 
 class Rope(NamedTuple):
-    """The settings of an attention layer's RoPE. ``size``: of a head."""
+    """The settings of an attention layer's RoPE. ``size``: the features of a head that it covers, of which the first ``pairs`` rotate."""
 
     size: int
     theta: float
-    scaling: float = 1.0
-    kind: str = "linear"
-    original_len: int = 0
+    scaling: float
+    kind: str
+    original_len: int
+    pairs: int
 
     def frequencies(self) -> NDArray:
-        """The rotations per position of each of the ``size / 2`` pairs, in float64."""
+        """The rotations per position of each pair, in float64."""
         with localcontext(Context(prec=30)):
             log_theta, frequencies = Decimal(self.theta).ln(), []
-            for index in range(self.size // 2):
+            for index in range(self.pairs):
                 frequency = (-2 * index * log_theta / self.size).exp() / _TAU
                 fast = min(max(self._ramp(index, frequency, log_theta), Decimal(0)), Decimal(1))
                 frequencies.append(float(frequency * (fast + (1 - fast) / Decimal(self.scaling))))

@@ -86,7 +86,8 @@ def known_answer(precision: str, backend: Backend, family: str = BASE_KERNELS) -
     """Runs a kernel family and the sampler on a small fixed model, and returns the digest of its logits, tokens and logprobs."""
     graph = Graph("known answer")
     x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
-    graph.output("logits", graph.linear(kernel_family(family).test_layers(graph, x), out_dim=_VOCABULARY))
+    tested = kernel_family(family)
+    graph.output("logits", graph.linear(tested.test_layers(graph, x), out_dim=_VOCABULARY, id=None, **tested.test_head))
     return digest_of(analyse(graph.definition()), precision, backend, _CHUNKS)
 
 

@@ -6,8 +6,8 @@ aligned alike. The bits still depend on the CPU.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 import numpy as np
 import torch
@@ -15,8 +15,9 @@ from torch.nn import functional
 
 from dcnr.compute.library import LIBRARY
 from dcnr.inference.compiler import MAX_TOKENS, Compiler
+from dcnr.kernels import rowwise
 from dcnr.kernels.attention import PAGE
-from dcnr.kernels.binding import NDArray
+from dcnr.kernels.binding import ROWS, Kernel, NDArray
 from dcnr.kernels.matrix import Matrix
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Call
@@ -68,36 +69,56 @@ def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[i
 
 
 def paged_attention(
-    compiler: Compiler,
-    state: Sequence[NDArray],
-    qkv: NDArray,
-    y: NDArray,
-    gain: NDArray | None,
-    eps: float,
-    cos_sin: NDArray | None,
-    scale: float,
-    window: int,
-) -> None:
+    compiler: Compiler, state: Sequence[NDArray], q: NDArray, k: NDArray, v: NDArray, y: NDArray, scale: float, window: int
+) -> Callable[[int], None]:  # fmt: skip
     """Attends to the KV cache, which has fp16 in place of the kernels' int16. The arguments are those of the native layer."""
-    _, heads, size = y.shape
     assert compiler.kv_cache is not None
-    kv_heads, locations, tables = (qkv.shape[1] - heads) // 2, compiler.locations, compiler.kv_cache.tables
+    (_, kv_heads, size), locations, tables = k.shape, compiler.locations, compiler.kv_cache.tables
     pages = state[0].reshape(len(state[0]), -1).view(f"float{8 * state[0].itemsize}")
     cache = pages[:, : PAGE * 2 * kv_heads * size].reshape(-1, PAGE, 2 * kv_heads, size)
 
     @torch.inference_mode()
     def run(count: int) -> None:
         for row, (slot, position) in enumerate(locations[:count].tolist()):
-            qk, values = torch.tensor(qkv[row]).tensor_split([heads + kv_heads])
-            if gain is not None:
-                qk = functional.rms_norm(qk, (size,), None, eps) * torch.tensor(gain)
-            if cos_sin is not None:
-                (a, b), (cos, sin) = qk.chunk(2, dim=1), torch.tensor(cos_sin[row])
-                qk = torch.cat([a * cos - b * sin, b * cos + a * sin], dim=1)
-            cache[tables[slot, position // PAGE], position % PAGE] = torch.cat([qk[heads:], values]).numpy()
+            cache[tables[slot, position // PAGE], position % PAGE] = np.concatenate([k[row], v[row]])
             seen = np.arange(max(0, position + 1 - window), position + 1)
             keys, values = torch.tensor(cache[tables[slot, seen // PAGE], seen % PAGE]).float().transpose(0, 1).chunk(2)
-            weights = torch.softmax(qk[:heads].view(kv_heads, -1, size) @ keys.transpose(1, 2) * scale, dim=-1)
-            y[row] = (weights @ values).view(heads, size).numpy()
+            weights = torch.softmax(
+                torch.tensor(q[row]).view(kv_heads, -1, size) @ keys.transpose(1, 2) * scale, dim=-1
+            )
+            y[row] = (weights @ values).view(-1, size).numpy()
 
-    compiler.operations.append(run)
+    return run
+
+
+def _rotate(x: torch.Tensor, distance: int, cos_sin: torch.Tensor, direction: float) -> torch.Tensor:
+    (cos, sin), pairs = cos_sin, cos_sin.shape[1]
+    a, b = x[:, :pairs], x[:, distance : distance + pairs]
+    a[:], b[:] = a * cos - b * sin * direction, b * cos + a * sin * direction
+    return x
+
+
+_BY_ROW: Final[Mapping[Kernel, Callable[..., torch.Tensor]]] = {
+    rowwise.norm: lambda x, gain, eps, **_: functional.rms_norm(x, x.shape[1:], None, eps) * torch.tensor(gain),
+    rowwise.rotate: _rotate,
+    rowwise.scale: lambda x, factor, y: x * factor,
+    rowwise.softcap: lambda x, cap: torch.tanh(x / cap) * cap,
+    rowwise.UNARY["sigmoid"]: lambda x, y: torch.sigmoid(x),
+    rowwise.BINARY["multiply"]: lambda a, b, y: a * b,
+}
+"""What the kernels within attention and linear layers compute for one row. Their norms are RMSNorms without a bias."""
+
+
+def by_row(kernel: Kernel, arguments: Mapping[str, Any]) -> Callable[[int], None]:
+    """Returns the replacement of a kernel call, which writes ``y``, or without one ``x``."""
+    function, y = _BY_ROW[kernel], arguments.get("y", arguments.get("x"))
+    with_rows = [name for name, parameter in kernel.parameters.items() if ROWS in (parameter.axes or ())]
+
+    @torch.inference_mode()
+    def run(count: int) -> None:
+        for row in range(count * len(y) // MAX_TOKENS):
+            y[row] = function(
+                **{**arguments, **{name: torch.tensor(arguments[name][row]) for name in with_rows}}
+            ).numpy()
+
+    return run

@@ -109,20 +109,31 @@ def _softmax(x: Array, factor: Value, y: Array) -> None:
         y.write(at, y.read(at) * normalizer)
 
 
+@kernel(units="rows", cost=per_element(60), x="out f32[rows, width]", cap="f32")
+def softcap(first: Value, end: Value, x: Array, cap: Value) -> None:
+    """Replaces ``x`` by ``cap * tanh(x / cap)``."""
+    for row in loop(first, end):
+        for at in x.chunks():
+            x[row].write(at, cap * (2.0 * sigmoid(x[row].read(at) * (2.0 / cap)) - 1.0))
+
+
 @kernel(
     units="rows",
     cost=per_element(40),
-    x="out f32[rows, heads, 2, width]",
+    requires=lambda sizes: sizes["width"] <= sizes["distance"] <= sizes["size"] - sizes["width"],
+    x="out f32[rows, heads, size]",
+    distance="i64",
     cos_sin="f32[rows, 2, width]",
     direction="f32",
 )
-def rotate(first: Value, end: Value, x: Array, cos_sin: Array, direction: Value) -> None:
-    """Applies RoPE in place: the two halves of each head are rotated by the cosines and sines in ``cos_sin``. ``direction`` is 1, or
-    -1 for the gradient."""
+def rotate(first: Value, end: Value, x: Array, distance: Value, cos_sin: Array, direction: Value) -> None:
+    """Applies RoPE in place: each head's features i and ``distance`` + i are rotated by the i-th cosine and sine in ``cos_sin``.
+    ``direction`` is 1, or -1 for the gradient."""
     for row in loop(first, end):
         for head in loop(0, x.size(1)):
-            for at in x.chunks():
-                a, b, cos, sin = (part[half].read(at) for part in (x[row, head], cos_sin[row]) for half in (0, 1))
+            low, high = (Array(x[row, head].address(at), F32, cos_sin.shape[2:]) for at in (0, distance))
+            for at in cos_sin.chunks():
+                a, b, cos, sin = (part.read(at) for part in (low, high, cos_sin[row, 0], cos_sin[row, 1]))
                 sin = sin * direction
-                x[row, head, 0].write(at, a * cos - b * sin)
-                x[row, head, 1].write(at, b * cos + a * sin)
+                low.write(at, a * cos - b * sin)
+                high.write(at, b * cos + a * sin)

@@ -61,6 +61,18 @@ def swiglu(first: Value, end: Value, x: Array, dy: Array, dx: Array) -> None:
             dx[row, 1].write(at, given * value * _gated_slope(gate, share, 1.0))
 
 
+def softcap_slope(y: Value, cap: Value) -> Value:
+    """The derivative of a soft cap with the output ``y``."""
+    return 1.0 - square(y * (1.0 / cap))
+
+
+@kernel(units="rows", cost=per_element(30), y=_ROW, cap="f32", dy=_ROW, dx=f"out {_ROW}")
+def softcap(first: Value, end: Value, y: Array, cap: Value, dy: Array, dx: Array) -> None:
+    for row in loop(first, end):
+        for at in y.chunks():
+            dx[row].write(at, dy[row].read(at) * softcap_slope(y[row].read(at), cap))
+
+
 @kernel(units="rows", cost=per_element(30), y=_ROW, dy=_ROW, dx=f"out {_ROW}")
 def softmax(first: Value, end: Value, y: Array, dy: Array, dx: Array) -> None:
     """The gradient of a softmax with the output ``y``."""

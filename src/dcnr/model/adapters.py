@@ -40,7 +40,10 @@ def with_adapters(network: Network, lora: LoRA) -> Network:
             inherited = {key: node.config[key] for key in _INHERITED if key in node.config}
             nodes.append(Node(id=id, type=ADAPTER.name, config={**adapter_config(lora, chosen), **inherited, **group}))
             if (edge := info.in_edges[0]) is None:
-                inputs = [replace(entry, node_id=id) if entry.node_id == node.id else entry for entry in inputs]
+                inputs = [
+                    replace(entry, node_id=id) if (entry.node_id, entry.slot_id) == (node.id, 0) else entry
+                    for entry in inputs
+                ]
             else:
                 edges[edge] = replace(edges[edge], target=id)
             edges.append(Edge(source=id, target=node.id))

@@ -13,7 +13,9 @@ BASE_KERNELS: Final = "base"
 EXPERT_KERNELS: Final = "experts"
 """The kernel family of mixtures of experts."""
 DELTA_KERNELS: Final = "delta"
-WITH_BACKWARD: Final = frozenset({BASE_KERNELS, DELTA_KERNELS, EXPERT_KERNELS})
+VARIANT_KERNELS: Final = "variants"
+"""The kernel family of the config keys that types of the base family have got later."""
+WITH_BACKWARD: Final = frozenset({BASE_KERNELS, DELTA_KERNELS, EXPERT_KERNELS, VARIANT_KERNELS})
 """The kernel families whose layers have a backward pass, so that LoRA can train on their quantized weights."""
 
 

@@ -68,6 +68,16 @@ def state_of(info: VNodeInfo) -> tuple[StateSpec, ...]:
     return CATALOGUE[info.node.type].state(info.settings) if kernel_families(info) else ()
 
 
+def state_key(network: Network, info: VNodeInfo) -> tuple[VNodeId, int]:
+    """Identifies a VNode's state. Within a pipeline stage, all that give or take the same keys and values share one KV cache."""
+    key, edge = (info.node.id, 1), info.in_edges[1] if info.node.type == "shared_attention" else None
+    while edge is not None:
+        entry = network.definition.edges[edge]
+        key, source = (entry.source, entry.source_slot), network.vnodes[entry.source]
+        edge = source.in_edges[0] if source.node.type == "broadcast" else None
+    return key
+
+
 def precision_for(network: Network, asked: str = "") -> str:
     """Returns the format in which a model is served if a client asks for one ('' = the default). GGUF weights are never converted."""
     return GGUF_FORMAT.name if network.gguf else asked or DEFAULT_FORMAT.name

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
 from dcnr.ids import VNodeId
-from dcnr.model.declarations import BASE_KERNELS, AdapterPart, LoRASite, StateSpec
+from dcnr.model.declarations import BASE_KERNELS, VARIANT_KERNELS, AdapterPart, LoRASite, StateSpec
 from dcnr.model.graph import ConfigValue
 
 Settings = Mapping[str, ConfigValue]
@@ -440,8 +440,10 @@ def base_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
 
 
 def kernels_with(*keys: str) -> Callable[[Settings, Inputs], tuple[str, ...]]:
-    """Returns the ``kernel_families`` of a type of the base family, whose nodes belong to a later family if they use one of ``keys``."""
-    return lambda settings, _inputs: () if any(settings[key] for key in keys) else (BASE_KERNELS,)
+    """Returns the ``kernel_families`` of a type of the base family, whose nodes belong to ``variants`` if they use one of ``keys``."""
+    return lambda settings, _inputs: (
+        (VARIANT_KERNELS, BASE_KERNELS) if any(settings[key] for key in keys) else (BASE_KERNELS,)
+    )
 
 
 # --- parameters --------------------------------------------------------------------------------------------

@@ -50,7 +50,10 @@ def known_answer(engine: Engine, family: str = BASE_KERNELS) -> str:
     x = graph.embedder(graph.input("tokens", [_CONTEXT], "int64"), vocab_size=_VOCABULARY, dim=_DIM)
     if family != BASE_KERNELS:
         x = graph.linear(x, out_dim=_DIM)  # Its adapter needs the input gradients of all later layers.
-    logits = graph.linear(graph.dropout(kernel_family(family).test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY)
+    tested = kernel_family(family)
+    logits = graph.linear(
+        graph.dropout(tested.test_layers(graph, x), rate=0.1), out_dim=_VOCABULARY, id=None, **tested.test_head
+    )
     graph.cost("ce_logits", logits, target="targets")
     network = rewritten(analyse(graph.definition()), _FIRST.rewrites)
     base = {

@@ -115,17 +115,21 @@ class Plan:
         entering = [self.values[edge] for edge in inside if edge in self.values]
         for info in group:
             inputs = [self.tokens if edge is None else self.values[edge] for edge in info.in_edges]
-            shape = (self.capacity, *info.outputs[0].shape[1:])
-            edges = [edge for slot in info.out_edges for edge in slot]
-            leaving = sum(edge not in inside for edge in edges)
-            if self._is_view(info) and not leaving:
-                y = inputs[0].reshape(shape)
+            # All slots of a view have the same tensor.
+            slots = [sum(info.out_edges, ())] if self._is_view(info) else info.out_edges
+            shapes = [(self.capacity, *spec.shape[1:]) for spec in info.outputs[: len(slots)]]
+            leaving = [sum(edge not in inside for edge in edges) for edges in slots]
+            if self._is_view(info) and not any(leaving):
+                outputs = [inputs[0].reshape(shapes[0])]
             else:
-                y = self._lasting(shape, leaving) if leaving else compiler.saved("output", *shape)
-                self._backwards[info.node.id] = self._add_layer(info, inputs, y)
-            self.values |= dict.fromkeys(edges, y)
+                outputs = [
+                    self._lasting(shape, readers) if readers else compiler.saved("output", *shape)
+                    for shape, readers in zip(shapes, leaving, strict=True)
+                ]
+                self._backwards[info.node.id] = self._add_layer(info, inputs, outputs)
+            self.values |= {edge: y for edges, y in zip(slots, outputs, strict=True) for edge in edges}
             for metric in self._network.metrics.get(info.node.id, ()) if self._training else ():
-                _measure(compiler, metric.name, y)
+                _measure(compiler, metric.name, outputs[min(metric.slot_id, len(outputs) - 1)])
         for buffer in entering:
             self._pool.release(buffer)
         self.group_bytes[group[0].group] = compiler.arenas.activations.used_bytes
@@ -135,13 +139,13 @@ class Plan:
         drops = self._training and info.node.type == "dropout" and number(info.settings, "rate") > 0
         return info.node.id in self._adapters or (is_view(info) and not drops)
 
-    def _add_layer(self, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward | None:
+    def _add_layer(self, info: VNodeInfo, inputs: Sequence[NDArray], outputs: Sequence[NDArray]) -> Backward | None:
         if self._is_view(info):
-            scale(self._compiler, inputs[0].reshape(y.shape), 1.0, y)
+            scale(self._compiler, inputs[0].reshape(outputs[0].shape), 1.0, outputs[0])
             return None
         if info.node.type == "dropout":
-            return _dropout(self._compiler, info, inputs[0], y)
-        return add_layer(self._compiler, info, inputs, [y])
+            return _dropout(self._compiler, info, inputs[0], outputs[0])
+        return add_layer(self._compiler, info, inputs, outputs)
 
     def _compile_backward(self, group: Sequence[VNodeInfo]) -> list[Operation]:
         compiler, gradients = self._compiler, self.gradients
@@ -149,19 +153,33 @@ class Plan:
         produced = {edge for info in group for slot in info.out_edges for edge in slot}
         given = [gradients[edge] for edge in produced if edge in gradients]
         for info in reversed(group):
-            # Only views have several output slots.
-            slots = ([gradients[edge] for edge in slot if edge in gradients] for slot in info.out_edges)
-            if not (terms := [self._sum(slot) for slot in slots if slot]):
+            slots = [[gradients[edge] for edge in slot if edge in gradients] for slot in info.out_edges]
+            if not any(slots):
                 continue
-            dy, backward = self._sum(terms), self._backwards.get(info.node.id)
-            assert backward is not None or self._is_view(info), f"{info.node.type} has no backward pass"
-            for edge, dx in zip(info.in_edges, [dy] if backward is None else backward(dy), strict=True):
+            if self._is_view(info):
+                results: Sequence[NDArray] = [self._sum([self._sum(slot) for slot in slots if slot])]
+            else:
+                backward = self._backwards[info.node.id]
+                assert backward is not None, f"{info.node.type} has no backward pass"
+                results = backward(
+                    *(
+                        self._sum(slot or [self._zeros(spec.shape)])
+                        for slot, spec in zip(slots, info.outputs, strict=True)
+                    )
+                )
+            for edge, dx in zip(info.in_edges, results, strict=True):
                 if edge is not None and edge in self._network.gradient_edges:
                     dx = dx.reshape(self._shape(edge))
                     gradients[edge] = dx if edge in produced else scale(compiler, dx, 1.0, self._pool.take(dx.shape))
         for buffer in given:
             self._pool.release(buffer)
         return compiler.take_operations()
+
+    def _zeros(self, shape: tuple[int, ...]) -> NDArray:
+        """The gradient of an output that nothing reads."""
+        zeros = self._compiler.arenas.gradients.allocate((self.capacity, *shape[1:]))
+        self._compiler.operations.append(lambda count: zeros[:count].fill(0))
+        return zeros
 
     def _sum(self, terms: Sequence[NDArray]) -> NDArray:
         return terms[0] if len(terms) == 1 else join(self._compiler, "add", terms, self._compiler.gradient(terms[0]))

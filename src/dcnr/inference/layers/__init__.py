@@ -43,7 +43,7 @@ def add_layer(
 
         compiler.operations.append(torch_layers.by_training_kernel(compiler, info, inputs, outputs))
         return None
-    return layer(compiler, info, inputs, outputs[0])
+    return layer(compiler, info, inputs, *outputs)
 
 
 def _layer(info: VNodeInfo, backend: Backend) -> Layer | None:

@@ -40,7 +40,7 @@ def _linear(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: N
 # --- row by row --------------------------------------------------------------------------------------------
 
 
-def _backward_by(compiler: Compiler, kernel: Kernel, like: NDArray, **arguments: NDArray) -> Backward:
+def backward_by(compiler: Compiler, kernel: Kernel, like: NDArray, **arguments: NDArray | float) -> Backward:
     """Returns the backward pass that is one call of a kernel with ``arguments``, ``dy`` and ``dx``, for the input ``like``."""
 
     def backward(dy: NDArray) -> Sequence[NDArray]:
@@ -75,7 +75,7 @@ def _norm(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDA
 def _activation(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
     name, x = "gelu_tanh" if info.settings.get("approximate") == "tanh" else info.node.type, flat(inputs[0])
     compiler.call(rowwise.UNARY[name], x=x, y=flat(y))
-    return _backward_by(compiler, rowwise_backward.UNARY[name], y, x=x)
+    return backward_by(compiler, rowwise_backward.UNARY[name], y, x=x)
 
 
 def _swiglu(compiler: Compiler, _: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
@@ -92,11 +92,12 @@ def _swiglu(compiler: Compiler, _: VNodeInfo, inputs: Sequence[NDArray], y: NDAr
 
 def _softmax(compiler: Compiler, _: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
     compiler.call(rowwise.softmax, x=flat(inputs[0]), factors=np.ones((len(flat(y)), 1), np.float32), y=flat(y))
-    return _backward_by(compiler, rowwise_backward.softmax, y, y=flat(y))
+    return backward_by(compiler, rowwise_backward.softmax, y, y=flat(y))
 
 
 def _scale(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
-    factor = number(info.settings, "factor")
+    learned = compiler.weights.read(info, "weight")
+    factor = number(info.settings, "factor") * (1.0 if learned is None else float(learned[0]))
     scale(compiler, inputs[0], factor, y)
     return lambda dy: [scale(compiler, dy, factor, compiler.gradient(y))]
 

@@ -1,9 +1,12 @@
-"""The attention layer of the base kernel family: on the paged KV cache for inference, and on whole sequences for training."""
+"""The attention layer: on the paged KV cache for inference, and on whole sequences for training.
+
+The base kernel family has it without the options that :mod:`dcnr.inference.layers.variants` names.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import numpy as np
 
@@ -13,120 +16,157 @@ from dcnr.inference.rope import Rope
 from dcnr.kernels import flash_attention, rowwise, rowwise_backward
 from dcnr.kernels.attention import attend, write_cache
 from dcnr.kernels.binding import NDArray
+from dcnr.model.catalogue.attention_arithmetic import QK_EPS, projections, rope_extent, rope_scaling
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, number, text
-from dcnr.model.types import CATALOGUE
 
-_QK_EPS: Final = 1e-6
+_InPlace = Callable[[NDArray], None]
+"""Appends the operations that turn the gradient of a step's output into that of its input."""
 
 
-def attention(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward | None:
-    """The layer of ``attention`` and ``attention_head``."""
-    settings, weights, size, tokens = info.settings, compiler.weights, integer(info.settings, "head_dim"), len(y)
+def attention(
+    compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray, kv_output: NDArray | None = None
+) -> Backward | None:
+    """The layer of ``attention``, ``shared_attention`` and ``attention_head``."""
+    settings, size, tokens = info.settings, integer(info.settings, "head_dim"), len(y)
     # A single head has fewer settings.
     heads, kv_heads = (integer(settings, key) if key in settings else 1 for key in ("num_heads", "num_kv_heads"))
+    names, shared = projections(settings) if "num_heads" in settings else "qkv", inputs[1:]
+    gates = heads if settings.get("output_gate") else 0
+    projected = compiler.saved("qkv", tokens, gates + heads + (len(names) - 1) * kv_heads, size)
+    matrices, biases = ([f"{name}.{kind}" for name in names] for kind in ("weight", "bias"))
+    of_input = linear(compiler, info, matrices, biases, inputs[0], _rows(projected))
+
+    # Without a projection of the values, the last heads are the keys, which then are the values too.
+    queries_and_keys, values = slice(gates, gates + heads + (0 if shared else kv_heads)), slice(-kv_heads, None)
+    gain = compiler.weights.read(info, "q_norm.weight", "k_norm.weight")
+    gain = None if gain is None else np.repeat(gain.reshape(-1, size), heads if shared else (heads, kv_heads), axis=0)
+    qk, of_qk = _normalize(compiler, "normalized", projected[:, queries_and_keys], gain, copy=names == "qk")
+    _rotate(compiler, settings, qk, 1.0)
+    no_gain = np.ones((kv_heads, size), np.float32) if settings.get("value_norm") else None
+    v, of_v = _normalize(compiler, "values", projected[:, values], no_gain)
+    q, k, v = (qk, *_halves(shared[0])) if shared else (qk[:, :heads], qk[:, heads:], v)
+    for part, into in zip((k, v), () if kv_output is None else _halves(kv_output), strict=False):
+        compiler.call(rowwise.scale, x=_rows(part), factor=1.0, y=_rows(into))
+
+    has_output = bool(compiler.weights.keys(info, "o.weight"))
+    gated = compiler.saved("mixed", tokens, heads * size) if has_output else y
+    mixed = compiler.saved("ungated", *gated.shape) if gates else gated
+    of_attention = _attend(compiler, info, q, k, v, mixed.reshape(q.shape))
+    of_gate = _gate(compiler, mixed, _rows(projected[:, :gates]), gated) if gates else lambda dy, _: dy
+    of_gated = linear(compiler, info, ("o.weight",), ("o.bias",), gated, y) if has_output else lambda dy: [dy]
+
+    def backward(dy: NDArray, of_kv_output: NDArray | None = None) -> Sequence[NDArray]:
+        assert of_attention is not None
+        (dy,), dx, of_shared = of_gated(dy), compiler.gradient(projected), [compiler.gradient(kv) for kv in shared]
+        dqk = dx[:, queries_and_keys]
+        dk, dv = (
+            _halves(of_shared[0])
+            if shared
+            else (dqk[:, heads:], compiler.gradient(v) if names == "qk" else dx[:, values])
+        )
+        of_attention(of_gate(dy, _rows(dx[:, :gates])).reshape(q.shape), dqk[:, :heads], dk, dv)
+        for own, further in zip((dk, dv), () if of_kv_output is None else _halves(of_kv_output), strict=False):
+            _add(compiler, own, further)
+        _rotate(compiler, settings, dqk, -1.0)
+        of_qk(dqk)
+        of_v(dv)
+        if names == "qk":
+            _add(compiler, dk, dv)
+        return [*of_input(_rows(dx)), *of_shared]
+
+    return None if of_attention is None else backward
+
+
+def _rows(x: NDArray) -> NDArray:
+    """Views heads [tokens, heads, size] as [tokens, features]."""
+    return x.reshape(len(x), -1)
+
+
+def _halves(kv: NDArray) -> tuple[NDArray, NDArray]:
+    return kv[:, 0], kv[:, 1]
+
+
+def _add(compiler: Compiler, total: NDArray, term: NDArray) -> None:
+    compiler.call(rowwise.BINARY["add"], a=_rows(total), b=_rows(term), y=_rows(total))
+
+
+def _normalize(
+    compiler: Compiler, name: str, x: NDArray, gain: NDArray | None, *, copy: bool = False
+) -> tuple[NDArray, _InPlace]:
+    """Returns the RMSNorm of each head, or without a ``gain`` the heads themselves or their ``copy``; and the backward pass."""
+    y = compiler.saved(name, *x.shape) if copy or gain is not None else x
+    if gain is None:
+        if copy:
+            compiler.call(rowwise.scale, x=_rows(x), factor=1.0, y=_rows(y))
+        return y, lambda _dy: None
+    common: dict[str, Any] = {"x": x, "gain": gain, "eps": QK_EPS, "centered": False}
+    compiler.call(rowwise.norm, **common, bias=np.zeros_like(gain), y=y)
+    return y, lambda dy: compiler.call(rowwise_backward.norm, **common, dy=dy, dx=dy)
+
+
+def _rotate(compiler: Compiler, settings: Settings, qk: NDArray, direction: float) -> None:
+    if text(settings, "position_encoding") == "rope":
+        width, pairs = rope_extent(settings)
+        cos_sin = compiler.rope(Rope(width, number(settings, "rope_theta"), *rope_scaling(settings), pairs))
+        compiler.call(rowwise.rotate, x=qk, distance=width // 2, cos_sin=cos_sin, direction=direction)
+
+
+def _gate(compiler: Compiler, x: NDArray, gates: NDArray, y: NDArray) -> Callable[[NDArray, NDArray], NDArray]:
+    """Appends ``y = x * sigmoid(gates)``. The backward pass writes the gates' gradient to its second argument, and returns that of ``x``."""
+    shares, multiply = compiler.saved("gates", *x.shape), rowwise.BINARY["multiply"]
+    compiler.call(rowwise.UNARY["sigmoid"], x=gates, y=shares)
+    compiler.call(multiply, a=x, b=shares, y=y)
+
+    def backward(dy: NDArray, of_gates: NDArray) -> NDArray:
+        dx = compiler.gradient(x)
+        compiler.call(multiply, a=dy, b=x, y=dx)
+        compiler.call(rowwise_backward.UNARY["sigmoid"], x=gates, dy=dx, dx=of_gates)
+        compiler.call(multiply, a=dy, b=shares, y=dx)
+        return dx
+
+    return backward
+
+
+def _attend(
+    compiler: Compiler, info: VNodeInfo, q: NDArray, k: NDArray, v: NDArray, y: NDArray
+) -> Callable[[NDArray, NDArray, NDArray, NDArray], None] | None:
+    """Attends with finished heads [tokens, heads, size]. In training, returns the backward pass, which takes ``dy``, ``dq``, ``dk``, ``dv``."""
+    settings, (tokens, heads, size) = info.settings, q.shape
     scale = number(settings, "scale") if "scale" in settings else 1 / float(np.sqrt(size))
-    window = (
-        min(integer(settings, "window"), compiler.context) if settings.get("window") is not None else compiler.context
-    )
-    projection, output = CATALOGUE[info.node.type].matrices
-    qkv = compiler.saved("qkv", tokens, heads + 2 * kv_heads, size)
-    of_input = linear(compiler, info, projection, ("q.bias", "k.bias", "v.bias"), inputs[0], qkv.reshape(tokens, -1))
-    gain = weights.read(info, "q_norm.weight", "k_norm.weight")
-    gain = None if gain is None else np.repeat(gain.reshape(2, size), (heads, kv_heads), axis=0)
-    cos_sin = compiler.rope(_rope(settings)) if text(settings, "position_encoding") == "rope" else None
-    projected = bool(weights.keys(info, *output))
-    mixed = compiler.saved("mixed", tokens, heads * size) if projected else y
-    arguments = qkv, mixed.reshape(tokens, heads, size), gain, _QK_EPS, cos_sin, scale, window
-    of_qkv = None
-    if compiler.kv_cache is None:
-        of_qkv = _flash_attention(compiler, *arguments)
-    elif compiler.backend.target is not None:
-        _paged_attention(compiler, compiler.state(info), *arguments)
-    else:
+    window = min(integer(settings, "window"), compiler.context) if settings.get("window") else compiler.context
+    if compiler.kv_cache is not None:
+        _attend_to_cache(compiler, compiler.state(info), q, k, v, y, scale, window)
+        return None
+    common: dict[str, Any] = {"q": q, "k": k, "v": v, "locations": compiler.locations, "scale": scale, "window": window}
+    common["log_sums"] = compiler.saved("log sums", tokens, heads)
+    compiler.call(flash_attention.forward, **common, y=y)
+
+    def backward(dy: NDArray, dq: NDArray, dk: NDArray, dv: NDArray) -> None:
+        given = common | {"dy": dy, "means": compiler.temporary("means", tokens, heads)}
+        compiler.call(flash_attention.backward_queries, **given, y=y, dq=dq)
+        compiler.call(flash_attention.backward_keys, **given, dk=dk, dv=dv)
+
+    return backward
+
+
+def _attend_to_cache(
+    compiler: Compiler, state: Sequence[NDArray], q: NDArray, k: NDArray, v: NDArray, y: NDArray, scale: float, window: int
+) -> None:  # fmt: skip
+    """Stores the keys and values in the KV cache ``state``, and attends to it. Layers that share a cache store the same bits again."""
+    assert compiler.kv_cache is not None
+    if compiler.backend.target is None:
         from dcnr.inference import torch_layers
 
-        torch_layers.paged_attention(compiler, compiler.state(info), *arguments)
-    of_mixed = linear(compiler, info, output, ("o.bias",), mixed, y) if projected else lambda dy: [dy]
-    return None if of_qkv is None else lambda dy: of_input(*of_qkv(*of_mixed(dy)))
-
-
-def _encode(
-    compiler: Compiler, qk: NDArray, gain: NDArray | None, eps: float, cos_sin: NDArray | None, y: NDArray
-) -> None:
-    """Applies the QK norm and RoPE to the heads of queries and keys. Without a norm, ``y`` must be ``qk``."""
-    if gain is not None:
-        compiler.call(rowwise.norm, x=qk, gain=gain, bias=np.zeros_like(gain), eps=eps, centered=False, y=y)
-    _rotate(compiler, y, cos_sin, 1.0)
-
-
-def _rotate(compiler: Compiler, qk: NDArray, cos_sin: NDArray | None, direction: float) -> None:
-    if cos_sin is not None:
-        compiler.call(rowwise.rotate, x=qk.reshape(*qk.shape[:2], 2, -1), cos_sin=cos_sin, direction=direction)
-
-
-def _paged_attention(
-    compiler: Compiler, state: Sequence[NDArray], qkv: NDArray, y: NDArray, gain: NDArray | None, eps: float, cos_sin: NDArray | None,
-    scale: float, window: int,
-) -> None:  # fmt: skip
-    """Attends from ``qkv`` [tokens, heads + 2 * KV heads, size] to the KV cache ``state``. ``gain``, ``eps``: of the QK norm."""
-    assert compiler.kv_cache is not None
-    tokens, heads, _ = y.shape
-    (_, kv_heads, _, padded, _), dtype = state[0].shape, state[0].dtype
-    qk = qkv[:, : heads + kv_heads]
-    _encode(compiler, qk, gain, eps, cos_sin, qk)
+        compiler.operations.append(torch_layers.paged_attention(compiler, state, q, k, v, y, scale, window))
+        return
     cache = {
         "locations": compiler.locations,
         "tables": compiler.kv_cache.tables,
         "cache": state[0],
         "cache_scales": state[1],
-        "queries": compiler.temporary("queries", tokens, heads, padded, dtype=dtype),
-        "query_scales": compiler.temporary("query scales", tokens, heads),
+        "queries": compiler.temporary("queries", *q.shape[:2], state[0].shape[3], dtype=state[0].dtype),
+        "query_scales": compiler.temporary("query scales", *q.shape[:2]),
     }
-    compiler.call(write_cache, q=qk[:, :heads], k=qk[:, heads:], v=qkv[:, heads + kv_heads :], **cache)
+    compiler.call(write_cache, q=q, k=k, v=v, **cache)
     compiler.call(attend, **cache, scale=scale, window=window, y=y)
-
-
-def _flash_attention(
-    compiler: Compiler, qkv: NDArray, y: NDArray, gain: NDArray | None, eps: float, cos_sin: NDArray | None, scale: float, window: int
-) -> Backward:  # fmt: skip
-    """Attends within whole sequences, with the arguments of :func:`_paged_attention`. Its backward pass returns the gradient of ``qkv``."""
-    tokens, heads, _ = y.shape
-    values = (qkv.shape[1] + heads) // 2
-    """Index of the first head of the values."""
-    qk = qkv[:, :values]
-    encoded = qk if gain is None else compiler.saved("normalized", *qk.shape)
-    _encode(compiler, qk, gain, eps, cos_sin, encoded)
-    common: dict[str, Any] = {
-        "q": encoded[:, :heads],
-        "k": encoded[:, heads:],
-        "v": qkv[:, values:],
-        "locations": compiler.locations,
-        "scale": scale,
-        "window": window,
-        "log_sums": compiler.saved("log sums", tokens, heads),
-    }
-    compiler.call(flash_attention.forward, **common, y=y)
-
-    def backward(dy: NDArray) -> Sequence[NDArray]:
-        dx = compiler.gradient(qkv)
-        given = common | {"dy": dy.reshape(y.shape), "means": compiler.temporary("means", tokens, heads)}
-        compiler.call(flash_attention.backward_queries, **given, y=y, dq=dx[:, :heads])
-        compiler.call(flash_attention.backward_keys, **given, dk=dx[:, heads:values], dv=dx[:, values:])
-        of_qk = dx[:, :values]
-        _rotate(compiler, of_qk, cos_sin, -1.0)
-        if gain is not None:
-            compiler.call(rowwise_backward.norm, x=qk, gain=gain, eps=eps, centered=False, dy=of_qk, dx=of_qk)
-        return [dx.reshape(tokens, -1)]
-
-    return backward
-
-
-def _rope(settings: Settings) -> Rope:
-    rope = Rope(integer(settings, "head_dim"), number(settings, "rope_theta"))
-    if settings.get("rope_scaling") is None:
-        return rope
-    original_len = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
-    return rope._replace(
-        scaling=number(settings, "rope_scaling"), kind=text(settings, "rope_type"), original_len=original_len
-    )

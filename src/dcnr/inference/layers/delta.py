@@ -102,5 +102,9 @@ def _test_layers(graph: Graph, x: Symbol) -> Symbol:
 
 _LAYERS: Final = {"causal_conv": _causal_conv, "gated_delta": _gated_delta}
 FAMILY: Final = KernelFamily(
-    layers=_LAYERS, without_kernels=tuple(_LAYERS), test_layers=_test_layers, known_answer="4cff80a3ba19"
+    layers=_LAYERS,
+    without_kernels=tuple(_LAYERS),
+    test_layers=_test_layers,
+    known_answer="4cff80a3ba19",
+    training_answer="f4b0b0eae2a3",
 )

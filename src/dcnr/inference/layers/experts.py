@@ -118,5 +118,5 @@ FAMILY: Final = KernelFamily(
     layers={"experts": _experts, "multiply": _scale_rows},
     test_layers=_test_layers,
     known_answer="5a9e6b42f95d",
-    training_answer="54dff5c5d7b3",
+    training_answer="79da2bf2d0cc",
 )

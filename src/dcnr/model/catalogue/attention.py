@@ -6,7 +6,7 @@ import math
 from dataclasses import replace
 
 from dcnr.model.catalogue import attention_arithmetic as arithmetic
-from dcnr.model.declarations import AdapterPart, LoRASite
+from dcnr.model.declarations import BASE_KERNELS, VARIANT_KERNELS, AdapterPart, LoRASite
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import (
     ROPE_THETA,
@@ -339,7 +339,7 @@ TYPES = (
                 inputs=((5, 8), (5, 2, 1, 4)),
             ),
         ),
-        kernel_families=lambda _settings, _inputs: (),
+        kernel_families=lambda _settings, _inputs: (VARIANT_KERNELS, BASE_KERNELS),
         probe=Probe(
             example=Example(config=_PROBED | {"output_gate": True}, inputs=((37, 67), (37, 2, 1, 35))),
             digest="2fa86bcbe72e",

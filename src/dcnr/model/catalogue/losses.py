@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dcnr.model.declarations import VARIANT_KERNELS
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import (
     DTYPE_BYTES,
@@ -264,6 +265,7 @@ TYPES = (
         flops=_head_flops,
         factors=zero,
         working=_head_working,
+        kernel_families=lambda settings, _inputs: (VARIANT_KERNELS,) if settings["softcap"] else (),
         probe=Probe(
             keys=("softcap",),
             example=Example(
