@@ -60,9 +60,9 @@ class ModelRunner:
     stages: int = 1
     stage: int = 0
     passed_on: frozenset[Value] = frozenset()
-    """The activations, as (VNode, output slot), that later pipeline stages read, and that this one therefore sends on if it has them."""
+    """The activations, as (VNode, output slot), of this and earlier pipeline stages that later ones read. This one sends them on."""
     row_bytes: int = 0
-    """Bytes per token of the activations that this stage computes for later ones."""
+    """Bytes per token of the activations that go from one stage to the next, at the widest cut."""
     slots: int = KV_SLOTS
     """Number of slots of the KV cache, which is the same in all stages."""
     stateful: bool = False
@@ -149,9 +149,6 @@ def load(
     result = network.results[0]
     logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
     embedded = min(integer(node.config, "vocab_size") for node in written.definition.nodes if node.type == "embedder")
-    later = {vnode for vnodes in stages[stage + 1 :] for vnode in vnodes}
-    passed_on = frozenset((e.source, e.source_slot) for e in network.definition.edges if e.target in later)
-    own = [network.vnodes[vnode].outputs[slot].shape for vnode, slot in passed_on if vnode in stages[stage]]
     return ModelRunner(
         decoder=decoder,
         serving_class=serving_class(network, precision, backend, numeric_class),
@@ -160,12 +157,24 @@ def load(
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),
         stage=stage,
-        passed_on=passed_on,
-        row_bytes=sum(4 * math.prod(shape[1:]) for shape in own),
+        passed_on=_crossing(network, stages, stage + 1),
+        row_bytes=max(_row_bytes(network, _crossing(network, stages, cut)) for cut in range(len(stages) + 1)),
         slots=slots,
         stateful=stateful,
         shared_base=written if shared else None,
     )
+
+
+def _crossing(network: Network, stages: Sequence[Sequence[VNodeId]], cut: int) -> frozenset[Value]:
+    """The activations that the stages before number ``cut`` compute for the others."""
+    earlier, later = (set(itertools.chain(*side)) for side in (stages[:cut], stages[cut:]))
+    return frozenset(
+        (e.source, e.source_slot) for e in network.definition.edges if e.source in earlier and e.target in later
+    )
+
+
+def _row_bytes(network: Network, values: Collection[Value]) -> int:
+    return sum(4 * math.prod(network.vnodes[vnode].outputs[slot].shape[1:]) for vnode, slot in values)
 
 
 def stored_adapter(written: Network, settings: dict[str, Any], skipped: Collection[VNodeId] = ()) -> ServedAdapter:

@@ -107,7 +107,9 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
 
 def state_bytes(network: Network, precision: str, per: str, vnodes: Collection[VNodeId] | None = None) -> int:
     """Returns the bytes that served ``vnodes`` (``None`` = all) keep between decoding steps ``per`` token or sequence."""
-    specs = (spec for vnode in _served(network, vnodes) for spec in state_of(network.vnodes[vnode]) if spec.per == per)
+    infos = (network.vnodes[vnode] for vnode in _served(network, vnodes))
+    states = {state_key(network, info): state for info in infos if (state := state_of(info))}
+    specs = (spec for state in states.values() for spec in state if spec.per == per)
     activation_bytes = WEIGHT_FORMATS[precision].activation_bytes
     return sum(math.prod(spec.shape) * (activation_bytes if spec.quantized else 4) for spec in specs)
 

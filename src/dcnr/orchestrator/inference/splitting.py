@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise
 from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.inference_memory import ALL_SLOTS_TOKENS, KV_PAGE, TOKENS_PER_SLOT, CacheCost, kv_capacity
-from dcnr.model.kv_cache_support import serving_bytes, state_bytes
+from dcnr.model.kv_cache_support import serving_bytes, state_bytes, state_key
 from dcnr.model.lora import SUFFIX
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
@@ -33,7 +33,7 @@ class ModelLayout:
 
     vnodes: tuple[VNodeId, ...]
     cuts: tuple[int, ...]
-    """Possible stage boundaries: the indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
+    """Possible stage boundaries: indexes into ``vnodes`` at which few tensors cross, and the end."""
     weights: tuple[int, ...]
     """Prefix sums of the VNodes' weights, in bytes."""
     active: tuple[float, ...]
@@ -41,7 +41,9 @@ class ModelLayout:
     adapters: tuple[int, ...]
     """Prefix sums of the part of ``weights`` that unmerged adapters take."""
     position: tuple[int, ...]
-    """Prefix sums of the VNodes' KV cache per token, in bytes."""
+    """Prefix sums of the VNodes' KV cache per token, in bytes. A shared one counts at its first user."""
+    shared: tuple[tuple[int, ...], ...]
+    """For each KV cache that several VNodes use, their indexes. Each stage with one of them has a copy."""
     sequence: tuple[int, ...]
     """Prefix sums of the VNodes' state per sequence, in bytes."""
     declared: int
@@ -65,7 +67,12 @@ class ModelLayout:
         return cached // parts // KV_PAGE * KV_PAGE if self.paged else ((cached // (parts + 1) - 128) * 8 + 7) // 9
 
     def cache(self, first: int, last: int) -> CacheCost:
-        return CacheCost(self.position[last] - self.position[first], self.sequence[last] - self.sequence[first])
+        copied = (users[0] for users in self.shared if users[0] < first and any(first <= at < last for at in users))
+        position = sum(
+            self.position[end] - self.position[begin]
+            for begin, end in ((first, last), *((at, at + 1) for at in copied))
+        )
+        return CacheCost(position, self.sequence[last] - self.sequence[first])
 
     def size(self, first: int, last: int, cached: int) -> int:
         """Bytes that a stage needs at most, without the overhead of a process."""
@@ -91,7 +98,12 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
     adapters = [adapted.get(vnode, 0) for vnode in vnodes]
     weights = [size[0] + more for size, more in zip(sizes, adapters, strict=True)]
     shares = network.active_shares
-    cuts, row_bytes = _narrowest_cuts(network, vnodes)
+    users: dict[tuple[VNodeId, int], list[int]] = {}
+    for index, (vnode, (_, position)) in enumerate(zip(vnodes, sizes, strict=True)):
+        if position:
+            users.setdefault(state_key(network, network.vnodes[vnode]), []).append(index)
+    owners = {first for first, *_ in users.values()}
+    cuts, row_bytes = _narrowest_cuts(network, vnodes, sorted(chain(*users.values())))
     return ModelLayout(
         vnodes=vnodes,
         cuts=cuts,
@@ -99,15 +111,22 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
         weights=tuple(accumulate(weights, initial=0)),
         active=tuple(accumulate((shares[v] * size for v, size in zip(vnodes, weights, strict=True)), initial=0.0)),
         adapters=tuple(accumulate(adapters, initial=0)),
-        position=tuple(accumulate((position for _, position in sizes), initial=0)),
+        position=tuple(accumulate((size[1] if at in owners else 0 for at, size in enumerate(sizes)), initial=0)),
+        shared=tuple(tuple(indexes) for indexes in users.values() if len(indexes) > 1),
         sequence=tuple(accumulate((state_bytes(network, precision, "sequence", (v,)) for v in vnodes), initial=0)),
         declared=declared_length(network.definition),
         paged=WEIGHT_FORMATS[precision].always_paged,
     )
 
 
-def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[int, ...], int]:
-    """Returns the indexes at which the fewest tensors cross, and the bytes per token that cross at the first of them."""
+def _narrowest_cuts(
+    network: Network, vnodes: Sequence[VNodeId], attentions: Sequence[int]
+) -> tuple[tuple[int, ...], int]:
+    """Returns the indexes at which the fewest tensors cross, and the bytes per token that cross at the middle one.
+
+    Tensors may pass many blocks, as Gemma 4's shared keys and values and per-layer inputs do. So between each two successive
+    ``attentions``, the narrowest places count too.
+    """
     index = {vnode: number for number, vnode in enumerate(vnodes)}
     last: dict[tuple[VNodeId, int], int] = {}
     """Index of the last VNode that reads each tensor."""
@@ -120,12 +139,14 @@ def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[
         changes[index[vnode] + 1] += 1
         changes[reader + 1] -= 1
     crossing = list(accumulate(changes))
-    fewest = min(crossing[1:-1], default=0)
-    cuts = [cut for cut in range(1, len(vnodes)) if crossing[cut] == fewest]
+    spans = [range(1, len(vnodes))]
+    spans += (range(a + 1, b + 1) for a, b in pairwise(attentions) if vnodes[a] in network.upstream([vnodes[b]]))
+    fewest = {span: min((crossing[cut] for cut in span), default=0) for span in spans}
+    cuts = sorted({cut for span in spans for cut in span if crossing[cut] == fewest[span]})
     shapes = (
         network.vnodes[vnode].outputs[slot].shape
         for (vnode, slot), reader in last.items()
-        if cuts and index[vnode] < cuts[0] <= reader
+        if cuts and index[vnode] < cuts[len(cuts) // 2] <= reader
     )
     return (*cuts, len(vnodes)), sum(4 * math.prod(shape[1:]) for shape in shapes)
 
