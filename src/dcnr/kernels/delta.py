@@ -6,22 +6,22 @@ Both go through the tokens one by one, so no bit depends on how a sequence is cu
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from dcnr.kernels.arithmetic import at_least, at_most, dot, exp, fma, log, magnitude, sigmoid
 from dcnr.kernels.binding import Kernel, blocks, kernel
 from dcnr.kernels.language import F32, LANES, Array, Value, Variable, constant, loop, prefetch, select, when, zeros
+from dcnr.model.catalogue.recurrent import GATES
 
-GATES: Final = 4
 _DECAY, _BETA, _OVERLAP, _SLOPE = range(GATES)
 """The gates of a token and head: the factors of the state and of its update, q · k, and the derivative of log(decay) by ``a``."""
-_LEAST_DECAY, _LEAST_UPDATE = 1e-9, 1e-15
-"""Smaller ones become 0, so that their products are no subnormal numbers, which many CPUs compute a hundred times as slowly."""
-_FLOOR: Final = 1e-20
-"""Added to the state as it decays, which keeps it from becoming subnormal and costs no instruction."""
-_AHEAD: Final = 512
-"""Elements by which prefetching is ahead."""
+KEY_BIAS, _LEAST_UPDATE = 1e-10, 1e-15
+"""What keys and updates have in place of 0. So each token adds a little to every element of a state, which would otherwise decay to
+subnormal numbers, on which many CPUs are a hundred times slower. Flushing the state itself would cost instructions in the inner loop."""
+_LEAST_DECAY: Final = 1e-9
+"""A smaller factor of the state becomes 0, for the same reason."""
 _KEYS, _VALUES = "f32[rows, key_heads, key_dim]", "f32[rows, heads, value_dim]"
 _GATES, _PARTS, _LOCATIONS = f"f32[rows, {GATES}, heads]", "f32[rows, heads, 3, key_dim]", "i64[rows, 2]"
 _Updates = Sequence[tuple[Array, Value]]
@@ -106,76 +106,93 @@ def gate(
             tail = exp(0.0 - magnitude(x))
             rounded = 1.0 + tail
             softplus = at_least(x, 0.0) + (log(rounded) + (tail - (rounded - 1.0)) / rounded)
-            gates[row, _DECAY].write(at, _flushed(exp(rate * softplus), _LEAST_DECAY))
+            decay = exp(rate * softplus)
+            gates[row, _DECAY].write(at, select(decay < _LEAST_DECAY, 0.0, decay))
             gates[row, _BETA].write(at, sigmoid(b[row].read(at)))
             gates[row, _SLOPE].write(at, rate * sigmoid(x))
         for head in loop(0, a.size(1)):
-            gates[row, _OVERLAP].store(head, dot(_of(q, row, head), _of(k, row, head)))
+            gates[row, _OVERLAP].store(head, dot(_of(q, head)[row], _of(k, head)[row]))
 
 
-def _flushed(x: Value, least: float = _LEAST_UPDATE) -> Value:
-    return select(magnitude(x) < least, 0.0, x)
+def _nonzero(update: Value) -> Value:
+    return select(magnitude(update) < _LEAST_UPDATE, _LEAST_UPDATE, update)
 
 
-def _of(heads: Array, row: Value, head: Value) -> Array:
-    """The query or key that a value head uses."""
-    return heads[row, head % heads.size(1)]
+def _of(heads: Array, head: Value) -> Array:
+    """Returns a value head's part [rows, ..] of an array [rows, heads, ..], in which it may share a key head."""
+    return Array(heads[0, head % heads.size(1)].pointer, F32, (heads.shape[0], *heads.shape[2:]), heads.step)
 
 
 def _scan(
-    first: Value, end: Value, state: Array, locations: Array, gates: Array, reads: Sequence[Array],
+    first: Value, end: Value, state: Array, locations: Array, gates: Array, reads: Sequence[Array], others: Sequence[Array],
     rule: Callable[..., _Updates], *, reverse: int = 0,
 ) -> None:  # fmt: skip
     """Runs a recurrence on the panels ``first`` to ``end`` of ``state`` [slots, heads, panels, length, LANES].
 
     For each token, a panel decays and is multiplied by the token's vector in each of ``reads`` [rows, heads, length]. Then it gains what
-    ``rule(row, head, first column, *products)`` returns. A panel stays in the L1 cache for all tokens of a sequence. The loop that updates
-    it also computes the products of the next token or panel, so a state that comes from memory is read while the arithmetic goes on.
+    ``rule(first column, beta, overlap, *products, *vectors)`` returns, which gets the token's vectors in ``others``.
+
+    A panel stays in the L1 cache for all tokens of a sequence. The loop that updates it also computes the products of the next token or
+    panel, so a state that comes from memory is read while the arithmetic goes on.
     """
-    rows, panels = locations.size(0), state.size(2)
-
-    def place(unit: Value, index: Value) -> tuple[Value, Value, Array]:
-        row, head = _row(index, rows, reverse), unit // panels
-        return row, head, _slot(state, locations[row])[head, unit % panels]
-
+    rows, panels, length = locations.size(0), state.size(2), state.size(3)
+    flat = Array(state.pointer, F32, (state.shape[0], state.size(1) * panels, length, LANES), state.step)
     products = [Variable(zeros()) for _ in reads]
 
-    def sweep(unit: Value, index: Value, update: Callable[[Value], None]) -> None:
-        row, head, panel = place(unit, index)
-        vectors = [_of(read, row, head) for read in reads]
+    def multiply(vectors: Sequence[Array], chunk_at: Callable[[Value], Value]) -> None:
         for product in products:
             product.set(zeros())
-        for at in loop(0, panel.size(0)):
-            update(at)
-            for offset in (0, LANES // 2):
-                prefetch(panel[at].address(_AHEAD + offset))
-            chunk = panel[at].load(0, LANES)
+        for at in loop(0, length):
+            chunk = chunk_at(at)
             for product, vector in zip(products, vectors, strict=True):
                 product.set(fma(chunk, vector.load(at).splat(LANES), product.get()))
 
-    def step(unit: Value, index: Value) -> None:
-        row, head, panel = place(unit, index)
-        with when(_begins(locations[row], reverse), rarely=True):
-            _clear(panel)
-            for product in products:
-                product.set(zeros())
-        # A gradient decays on its way back from the next token, which the last one lacks.
-        decay = gates[row + select(_begins(locations[row], reverse), 0, reverse), _DECAY].load(head).splat(LANES)
-        updates = rule(row, head, unit % panels * LANES, *(decay * product.get() for product in products))
-
-        def update(at: Value) -> None:
-            chunk = fma(decay, panel[at].load(0, LANES), constant(_FLOOR, F32).splat(LANES))
+    def step(panel: Array, decay: Value, updates: _Updates, following: Array, vectors: Sequence[Array]) -> None:
+        def update(at: Value) -> Value:
+            chunk = decay * panel[at].load(0, LANES)
             for factors, added in updates:
                 chunk = fma(factors.load(at).splat(LANES), added, chunk)
             panel[at].store(0, chunk)
+            return chunk
 
-        more = index + 1 < rows
-        sweep(select(more, unit, at_most(unit + 1, end - 1)), select(more, index + 1, 0), update)
+        def update_and_fetch(at: Value) -> Value:
+            update(at)
+            for offset in (0, LANES // 2):
+                prefetch(following[at + length].address(offset))
+            return following[at].load(0, LANES)
 
-    sweep(first, constant(0), lambda _at: None)
+        same = following.pointer.equals(panel.pointer)
+        with when(same):
+            multiply(vectors, update)
+        with when(same ^ 1):
+            multiply(vectors, update_and_fetch)
+
+    start = _row(constant(0), rows, reverse)
+    opening = _slot(flat, locations[start])[first]
+    multiply([_of(read, first // panels)[start] for read in reads], lambda at: opening[at].load(0, LANES))
     for unit in loop(first, end):
+        head, column, next_unit = unit // panels, unit % panels * LANES, at_most(unit + 1, end - 1)
+        own_reads, own_others = ([_of(array, head) for array in arrays] for arrays in (reads, others))
+        next_reads = [_of(read, next_unit // panels)[start] for read in reads]
         for index in loop(0, rows):
-            step(unit, index)
+            row, more = _row(index, rows, reverse), index + 1 < rows
+            panel, begins = _slot(flat, locations[row])[unit], _begins(locations[row], reverse)
+            with when(begins, rarely=True):
+                _clear(panel)
+                for product in products:
+                    product.set(zeros())
+            # A gradient decays on its way back from the next token, which the last one lacks.
+            decay = gates[row + select(begins, 0, reverse), _DECAY].load(head).splat(LANES)
+            factors = (gates[row, which].load(head) for which in (_BETA, _OVERLAP))
+            updates = rule(column, *factors, *(decay * each.get() for each in products), *(x[row] for x in own_others))
+            next_row = select(more, _row(index + 1, rows, reverse), start)
+            for x, offset in itertools.product(own_others, (0, LANES // 2)):
+                prefetch(x[_row(index + 2, rows, reverse)].address(column + offset))
+            pointers = (
+                select(more, x[next_row].pointer, y.pointer) for x, y in zip(own_reads, next_reads, strict=True)
+            )
+            following = _slot(flat, locations[next_row])[select(more, unit, next_unit)]
+            step(panel, decay, updates, following, [Array(pointer, F32, ()) for pointer in pointers])
 
 
 def _recurrence(length: str, width: str, operations: int, **signature: str) -> Callable[[Callable[..., None]], Kernel]:
@@ -199,13 +216,15 @@ def forward(
 ) -> None:  # fmt: skip
     """The gated delta rule. Each token adds k ⊗ ``u`` to the state. ``u`` may be ``y``, if no backward pass needs it."""
 
-    def rule(row: Value, head: Value, at: Value, by_key: Value, by_query: Value) -> _Updates:
-        added = _flushed((v[row, head].read(at) - by_key) * gates[row, _BETA].load(head))
-        u[row, head].write(at, added)
-        y[row, head].write(at, by_query + added * gates[row, _OVERLAP].load(head))
-        return [(_of(k, row, head), added)]
+    def rule(
+        at: Value, beta: Value, overlap: Value, s_k: Value, s_q: Value, k: Array, v: Array, u: Array, y: Array
+    ) -> _Updates:
+        added = _nonzero((v.read(at) - s_k) * beta)
+        u.write(at, added)
+        y.write(at, s_q + added * overlap)
+        return [(k, added)]
 
-    _scan(first, end, state, locations, gates, (k, q), rule)
+    _scan(first, end, state, locations, gates, (k, q), (k, v, u, y), rule)
 
 
 @_recurrence("key_dim", "value_dim", 4, dy=_VALUES, dv=f"out {_VALUES}")
@@ -214,13 +233,13 @@ def backward_values(
 ) -> None:
     """The gradient of the values. It needs only the gradient of the state, which goes from the last token to the first."""
 
-    def rule(row: Value, head: Value, at: Value, by_key: Value) -> _Updates:
-        given = dy[row, head].read(at)
-        found = _flushed((by_key + given * gates[row, _OVERLAP].load(head)) * gates[row, _BETA].load(head))
-        dv[row, head].write(at, found)
-        return [(_of(q, row, head), given), (_of(k, row, head), 0.0 - found)]
+    def rule(at: Value, beta: Value, overlap: Value, g_k: Value, q: Array, k: Array, dy: Array, dv: Array) -> _Updates:
+        given = dy.read(at)
+        found = _nonzero((g_k + given * overlap) * beta)
+        dv.write(at, found)
+        return [(q, given), (k, 0.0 - found)]
 
-    _scan(first, end, state, locations, gates, (k,), rule, reverse=1)
+    _scan(first, end, state, locations, gates, (k,), (q, k, dy, dv), rule, reverse=1)
 
 
 @_recurrence("value_dim", "key_dim", 8, u=_VALUES, dy=_VALUES, dv=_VALUES, parts=f"out {_PARTS}")
@@ -234,17 +253,21 @@ def backward_parts(
     each sum within a lane.
     """
 
-    def of_state(row: Value, head: Value, at: Value, *products: Value) -> _Updates:
-        for index, product in enumerate(products):
-            parts[row, head, index].write(at, product)
-        return [(u[row, head], _of(k, row, head).read(at))]
+    def of_state(
+        at: Value, _beta: Value, _overlap: Value, s_dy: Value, s_dv: Value, k: Array, u: Array, parts: Array
+    ) -> _Updates:
+        parts[0].write(at, s_dy)
+        parts[1].write(at, s_dv)
+        return [(u, k.read(at))]
 
-    def of_gradient(row: Value, head: Value, at: Value, product: Value) -> _Updates:
-        parts[row, head, 2].write(at, product)
-        return [(dy[row, head], _of(q, row, head).read(at)), (dv[row, head], 0.0 - _of(k, row, head).read(at))]
+    def of_gradient(
+        at: Value, _beta: Value, _overlap: Value, g_u: Value, q: Array, k: Array, dy: Array, dv: Array, parts: Array
+    ) -> _Updates:
+        parts[2].write(at, g_u)
+        return [(dy, q.read(at)), (dv, 0.0 - k.read(at))]
 
-    _scan(first, end, state, locations, gates, (dy, dv), of_state)
-    _scan(first, end, state, locations, gates, (u,), of_gradient, reverse=1)
+    _scan(first, end, state, locations, gates, (dy, dv), (k, u, parts), of_state)
+    _scan(first, end, state, locations, gates, (u,), (q, k, dy, dv, parts), of_gradient, reverse=1)
 
 
 @kernel(
@@ -283,5 +306,5 @@ def backward_keys(
                 later, written = select(_begins(locations[row], 1), 0.0, of_decay.get()), dot(key, g_u)
                 of_decay.set(later + (dot(query, s_dy) - written - dot(key, s_dv)))
                 beta, overlap, slope = (gates[row, index].load(head) for index in (_BETA, _OVERLAP, _SLOPE))
-                da[row].store(head, _flushed(of_decay.get() * slope, _FLOOR))
+                da[row].store(head, of_decay.get() * slope)
                 db[row].store(head, (written + overlap * own) * (1.0 - beta))

@@ -13,7 +13,7 @@ from dcnr.kernels import delta, rowwise, rowwise_backward
 from dcnr.kernels.binding import NDArray, aligned, blocks
 from dcnr.kernels.language import LANES
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.catalogue.recurrent import L2_EPS, DeltaSizes
+from dcnr.model.catalogue.recurrent import GATES, L2_EPS, DeltaSizes
 from dcnr.model.kv_cache_support import state_of
 from dcnr.model.network import VNodeInfo
 
@@ -70,8 +70,8 @@ def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
     # The L2 norm is RMSNorm with other constants.
     gain = np.repeat(np.float32([1 / key_dim, 1 / math.sqrt(key_dim)]), key_heads * key_dim).reshape(-1, key_dim)
     norm: dict[str, Any] = {"x": qk, "gain": gain, "eps": L2_EPS / key_dim, "centered": False}
-    compiler.call(rowwise.norm, **norm, bias=np.zeros_like(gain), y=normalized)
-    gates = compiler.saved("gates", tokens, delta.GATES, heads)
+    compiler.call(rowwise.norm, **norm, bias=np.full_like(gain, delta.KEY_BIAS), y=normalized)
+    gates = compiler.saved("gates", tokens, GATES, heads)
     common = {"q": normalized[:, :key_heads], "k": normalized[:, key_heads:], "gates": gates}
     compiler.call(delta.gate, **common, a=a, b=b, **weights)
     common["locations"] = compiler.locations
@@ -105,6 +105,6 @@ FAMILY: Final = KernelFamily(
     layers=_LAYERS,
     without_kernels=tuple(_LAYERS),
     test_layers=_test_layers,
-    known_answer="4cff80a3ba19",
-    training_answer="f4b0b0eae2a3",
+    known_answer="6c9c964ccb82",
+    training_answer="4a342732aa99",
 )

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dcnr.model.declarations import DELTA_KERNELS, StateSpec
+from dcnr.model.declarations import BASE_KERNELS, DELTA_KERNELS, StateSpec
 from dcnr.model.node_type import (
     DTYPE_BYTES,
     Call,
@@ -37,6 +37,8 @@ from dcnr.model.weight_formats import PANEL
 
 L2_EPS: Final = 1e-6
 """Added to the squared length of a query or key before it is normalized, as in published models."""
+GATES: Final = 4
+"""Numbers that the kernels of ``gated_delta`` derive for each token and head."""
 _CHUNK: Final = 64
 """Tokens of ``gated_delta`` that torch computes together. It affects bits."""
 _A_LOG_STD: Final = 2.0
@@ -197,6 +199,17 @@ def _delta_working(settings: Settings, inputs: Inputs, rows: int) -> int:
     return rows * ((chunk + 6 * sizes.state_elements) * _wide_bytes(inputs) + inputs[0].bytes)
 
 
+def _delta_saved(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
+    """Returns the bytes that the kernels save for backward: normalized queries and keys, each token's update, and its gates."""
+    return 4 * (inputs[0].elements + GATES * inputs[1].elements)
+
+
+def _delta_scratch(settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
+    """Returns the bytes of the kernels' temporaries in training: three vectors per token and head, the state and its transpose."""
+    sizes = DeltaSizes.of(settings)
+    return 4 * (3 * inputs[1].elements * sizes.key_dim + 2 * sizes.state_elements)
+
+
 def _delta_state(settings: Settings) -> tuple[StateSpec, ...]:
     sizes = DeltaSizes.of(settings)
     return _state(sizes.value_heads, rows=sizes.key_dim, columns=sizes.value_dim)
@@ -208,7 +221,7 @@ def _delta_example(length: int, *sizes: int) -> Example:
 
 
 def _delta_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
-    return (DELTA_KERNELS,)
+    return DELTA_KERNELS, BASE_KERNELS
 
 
 TYPES = (
@@ -242,6 +255,7 @@ TYPES = (
         infer=infer_dim,
         kernel_families=_delta_kernels,
         state=lambda settings: _state(rows=integer(settings, "kernel_size"), columns=integer(settings, "dim")),
+        saved=lambda settings, inputs, _outputs: 4 * inputs[0].elements * (settings["activation"] == "silu"),
         probe=Probe(
             example=Example(config={"dim": 67, "kernel_size": 4, "activation": "silu"}, inputs=((13, 67),)),
             digest="fce370f640d9",
@@ -277,6 +291,8 @@ TYPES = (
         working=_delta_working,
         kernel_families=_delta_kernels,
         state=_delta_state,
+        saved=_delta_saved,
+        scratch=_delta_scratch,
         probe=Probe(example=_delta_example(_CHUNK + 13, 3, 6, 19, 35), digest="87a84f487543"),
     ),
 )
