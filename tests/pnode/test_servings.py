@@ -9,7 +9,9 @@ from hypothesis import strategies as st
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
-from dcnr.model.graph import canonical_json
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, from_canonical_json
+from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.pnode.activity import describe_replica, sentence
 from dcnr.protocol import messages as m
@@ -147,6 +149,18 @@ def test_a_paused_pnode_finishes_its_answers_and_takes_no_model(lab):
     lab.do(Pause(on=False))
     lab.deliver(MODEL)
     assert states(lab)["one"].state == "loading"
+
+
+def test_a_stage_ends_without_waiting_for_answers_that_need_the_other_stages(lab):
+    vnodes = rewritten(analyse(from_canonical_json(MODEL.definition)), SERVING).order
+    parts = tuple(
+        m.ModelPart(host=m.Neighbour(peer=peer, incarnation=lab.machine.incarnation, addresses=("a:1",)), vnodes=own)
+        for peer, own in ((lab.machine.peer, vnodes[:1]), (PeerId("lost"), vnodes[1:]))
+    )
+    lab.deliver(replace(MODEL, parts=parts, positions=128))
+    lab.do(replace(READY, open=1))
+    lab.deliver(m.EndServing(serving="one"))
+    assert lab.take(StopServing) == [StopServing(serving="one", patience_s=0.0)]
 
 
 class Processes:

@@ -432,7 +432,8 @@ class LocalReplicas:
             if ending:
                 model.ending = ending
                 patience_s = limits.leave_patience_s if away else limits.response_finish_s
-                self._out.append(StopServing(serving=serving, patience_s=patience_s))
+                # The later stages of a split model end at once, so the first one could not finish its requests.
+                self._out.append(StopServing(serving=serving, patience_s=0.0 if model.message.parts else patience_s))
                 self._announce()
                 continue
             tokens = tuple(token for peer in model.leases for token in model.tokens[peer])
