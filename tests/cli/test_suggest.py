@@ -2,6 +2,7 @@
 
 import pytest
 
+from dcnr import pretrained
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import dump_network
 from dcnr.model.tensor_types import without_tensor_types
@@ -12,6 +13,7 @@ from dcnr.planning.recommended import RECOMMENDED, in_q4_k_m
 from dcnr.planning.suggestions import fine_tuning_forecast, serving_forecast, stored_bytes
 from tests.cli.test_plan import told
 from tests.cli.test_usage import dcnr
+from tests.random_gguf import SMALL_MOE, SMALL_QWEN35, write_random
 
 SMALLEST, *_ = RECOMMENDED
 SHALLOW = RECOMMENDED["bartowski/SmolLM2-1.7B-Instruct-GGUF:Q4_K_M"] | {"num_hidden_layers": 8}
@@ -29,7 +31,17 @@ def model():
 
 def test_the_sizes_are_those_of_the_published_files():
     gigabytes = [stored_bytes(in_q4_k_m(config)) / 1e9 for config in RECOMMENDED.values()]
-    assert gigabytes == pytest.approx([0.269, 1.054, 2.02, 2.50, 4.92, 9.00], rel=0.005)
+    plain, hybrid_or_gemma = [gigabytes[at] for at in (0, 1, 3, 4, 6, 8, 9)], [gigabytes[at] for at in (2, 5, 7)]
+    assert plain == pytest.approx([0.269, 1.054, 2.02, 2.50, 4.92, 9.00, 18.6], rel=0.005)
+    # Their publishers give some small matrices more bits.
+    assert hybrid_or_gemma == pytest.approx([1.28, 3.4, 5.7], rel=0.02)
+
+
+@pytest.mark.parametrize("config", [SMALL_MOE, SMALL_QWEN35])
+def test_tensor_types_of_experts_and_linear_attention_are_those_of_a_file(config, tmp_path):
+    write_random(tmp_path / "model.gguf", config)
+    imported = analyse(pretrained(tmp_path / "model.gguf").definition)
+    assert stored_bytes(in_q4_k_m(config)) == stored_bytes(imported)
 
 
 def test_a_replica_is_whole_split_or_impossible(model):
