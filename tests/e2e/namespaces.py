@@ -14,9 +14,11 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
+from pathlib import Path
 from typing import IO, Any
 
 import pytest
@@ -165,6 +167,20 @@ class Internet:
         ipv4, ipv6 = f"198.51.100.{number}", f"2001:db8::{number:x}"
         self._join(full, "eth0", number, ipv4, ipv6)
         return self._made(full, ipv4, ipv6)
+
+    @contextlib.contextmanager
+    def delayed(self, delay_s: float) -> Iterator[None]:
+        """In the block, each frame on the public segment takes ``delay_s`` more. They pass through a Python program, which suits no downloads."""
+        public = Host(name=self._full("public"), ipv4="", ipv6="")
+        ports = public.run("ls", "/sys/class/net/segment/brif").split()
+        command = [sys.executable, str(Path(__file__).with_name("delay_line.py")), str(delay_s), *ports]
+        try:
+            assert public.start(command, stdout=subprocess.PIPE).stdout.readline()
+            self._batch("public", *(f"link set {port} nomaster" for port in ports))
+            yield
+        finally:
+            self._batch("public", *(f"link set {port} master segment" for port in ports))
+            public.end()
 
     def home(self, name: str, *hosts: str, behind: Host | None = None) -> tuple[Host, list[Host]]:
         """A router, which translates addresses, and hosts behind it. ``ipv4`` and ``ipv6`` of the router are its outer ones: on the public
