@@ -414,7 +414,7 @@ class Limits:
     response_finish_s: float = 600.0
     """Time that running requests get to finish when their model is unloaded: 16,000 tokens with GPT-2 on one core."""
     prefill_token_budget: int = 128
-    """Most prompt tokens in one step of chunked prefill. More do not make it faster, and other requests wait for the step's end."""
+    """Most prompt tokens in one step of chunked prefill; twice as many for a mixture of experts. Other requests wait for the step's end."""
     mixed_prefill_token_budget: int = 32
     """Most prompt tokens in a step that also decodes. The decoding requests then run about three times more slowly, but do not stop."""
     prefill_step_s: float = 3.0

@@ -29,6 +29,8 @@ from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
 Value = tuple[VNodeId, int]
 """An activation, identified by its VNode and output slot."""
+_SPARSE_TOKENS: Final = 2 * MAX_TOKENS
+"""Number of tokens that a mixture of experts computes together. Each expert gets only a few of them for which to unpack its weights."""
 _CACHED_PROGRAMS: Final = 16
 """Number of combinations of adapters whose programs a decoder keeps."""
 
@@ -83,6 +85,9 @@ class Decoder:
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
+        sparse = any(info.node.type == "experts" for info in infos) and self.backend.target is not None
+        self.max_tokens = _SPARSE_TOKENS if sparse else MAX_TOKENS
+        """Number of tokens that are computed together."""
         compiler = Compiler(
             backend=self.backend,
             format=WEIGHT_FORMATS[precision],
@@ -90,9 +95,10 @@ class Decoder:
             matrices=load_matrices(found.matrices(infos), precision, packed, on_progress),
             kv_cache=self.kv_cache,
             context=self.context,
+            locations=np.zeros((self.max_tokens, 2), np.int64),
         )
-        self._locations, self._tokens = compiler.locations, np.zeros(MAX_TOKENS, np.int64)
-        self._owners = np.zeros(MAX_TOKENS, np.int64)
+        self._locations, self._tokens = compiler.locations, np.zeros(self.max_tokens, np.int64)
+        self._owners = np.zeros(self.max_tokens, np.int64)
         """The number of each token's adapter."""
         self._adapters: dict[int, list[tuple[int, Operation]]] = {0: []}
         self._programs: dict[frozenset[int], _Programs] = {}
@@ -117,7 +123,7 @@ class Decoder:
         )
         """The activations that this pipeline stage gives to later ones."""
         results = self.leaving or ((result.node_id, result.slot_id),)
-        buffers = _Buffers(network, Counter((*read, *results)))
+        buffers = _Buffers(network, Counter((*read, *results)), compiler.tokens)
         self._inputs = [buffers.allocate(value) for value in self.entering]
         split, self._live = 0, [self._tokens, self._locations, *self._inputs]
         for info in infos:
@@ -165,7 +171,7 @@ class Decoder:
                     groups[after].append(operation)
             parts = ([*itertools.chain(*part)] for part in (groups, groups[: self._split], groups[self._split :]))
             self._programs[key] = _Programs(
-                *(programs(part, MAX_TOKENS, self.backend.threads, self.backend.target) for part in parts)
+                *(programs(part, self.max_tokens, self.backend.threads, self.backend.target) for part in parts)
             )
         return self._programs[key]
 
@@ -198,8 +204,8 @@ class Decoder:
         self.kv_cache.place(rows)
         outputs = tuple(np.empty((len(wanted), *buffer.shape[1:]), np.float32) for buffer in self._outputs)
         done = 0
-        for first in range(0, len(rows), MAX_TOKENS):
-            end = min(first + MAX_TOKENS, len(rows))
+        for first in range(0, len(rows), self.max_tokens):
+            end = min(first + self.max_tokens, len(rows))
             chosen = [row - first for row in wanted if first <= row < end]
             self._owners[: end - first] = owners[first:end]
             self._run(np.array(rows[first:end], np.int64), chosen, [value[first:end] for value in entering])
@@ -226,10 +232,10 @@ class Decoder:
 
 
 class _Buffers:
-    """Gives each activation a buffer [MAX_TOKENS, ..], whose memory is reused after the last of its ``readers`` has been compiled."""
+    """Gives each activation a buffer [tokens, ..], whose memory is reused after the last of its ``readers`` has been compiled."""
 
-    def __init__(self, network: Network, readers: Mapping[Value, int]) -> None:
-        self._network, self._readers = network, readers
+    def __init__(self, network: Network, readers: Mapping[Value, int], tokens: int) -> None:
+        self._network, self._readers, self._tokens = network, readers, tokens
         self._arrays: dict[Value, NDArray] = {}
         self._memory: dict[int, NDArray] = {}
         """The buffers in use, by address."""
@@ -244,14 +250,14 @@ class _Buffers:
         spec = self._network.vnodes[value[0]].outputs[value[1]]
         width, dtype = math.prod(spec.shape[1:]), "int64" if spec.dtype == "int64" else "float32"
         free = self._free[width, dtype]
-        memory = free.pop() if free else aligned((MAX_TOKENS, width), dtype)
+        memory = free.pop() if free else aligned((self._tokens, width), dtype)
         self._memory[memory.ctypes.data] = memory
         return self.share(value, memory)
 
     def share(self, value: Value, memory: NDArray) -> NDArray:
         """Makes ``value`` a view of ``memory``."""
         shape = self._network.vnodes[value[0]].outputs[value[1]].shape[1:]
-        self._arrays[value] = memory.reshape(MAX_TOKENS, *shape)
+        self._arrays[value] = memory.reshape(self._tokens, *shape)
         self._pending[memory.ctypes.data] += self._readers.get(value, 0)
         return self._arrays[value]
 

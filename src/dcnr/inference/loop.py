@@ -26,6 +26,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import sha256_of
 from dcnr.inference.adapters import ServedAdapter
+from dcnr.inference.compiler import MAX_TOKENS
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
@@ -100,9 +101,10 @@ class EngineLoop:
         self._runner, self._pipes, self._codec = runner, pipes, codec
         kv_tokens, slots = runner.kv_tokens // runner.stages, runner.slots // runner.stages
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
+        token_budget = LIMITS.prefill_token_budget * runner.decoder.max_tokens // MAX_TOKENS
         limits = replace(
             LIMITS,
-            prefill_token_budget=min(LIMITS.prefill_token_budget, frame_tokens),
+            prefill_token_budget=min(token_budget, frame_tokens),
             mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, frame_tokens),
         )
         self._engines = [
