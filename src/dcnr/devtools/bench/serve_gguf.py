@@ -20,6 +20,7 @@ from dcnr.devtools.bench.serve_models import open_gguf
 from dcnr.errors import UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import kv_capacity
+from dcnr.model.kv_cache_support import state_bytes
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.weight_formats import GGUF_FORMAT
 
@@ -68,8 +69,9 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
         if ADAPTER in others:
             engines[ADAPTER] = adapted = DcnrEngine(model, GGUF, backend, slots, longest, bed.folder / GGUF)
             adapted.add_adapter(analyse(model.pretrained.definition), LoRA(rank=8))
+        recurrent = state_bytes(analyse(model.pretrained.definition), GGUF, "sequence") > 0
         for flash in ("on", "off") if llama_bench else ():
-            built = serve_llama_cpp.BatchedBenchEngine(Path(str(llama_bench)), Path(file), THREADS, flash)
+            built = serve_llama_cpp.BatchedBenchEngine(Path(str(llama_bench)), Path(file), THREADS, flash, recurrent)
             engines[f"llama-batched-bench -fa {flash}"] = built
         for _, count, measured in serve.speeds_of(name, engines, [CONTEXT], rounds, model.vocab):
             for other in list(engines)[1:]:

@@ -91,8 +91,10 @@ class LlamaCppEngine:
 class BatchedBenchEngine:
     """A build of llama.cpp's ``llama-batched-bench``. Each call starts it anew, and it times a random prompt of the same length."""
 
-    def __init__(self, program: Path, file: Path, threads: int, flash_attention: str) -> None:
+    def __init__(self, program: Path, file: Path, threads: int, flash_attention: str, recurrent: bool = False) -> None:
         self._command = [program, "-m", file, "-t", threads, "-fa", flash_attention, "-pps", "--output-format", "jsonl"]
+        if recurrent:  # It can share the prompt of a model with recurrent state only in a unified KV cache.
+            self._command.append("-kvu")
 
     def _run(self, length: int, count: int, steps: int) -> Mapping[str, float]:
         sizes = "-npp", length, "-npl", count, "-ntg", steps, "-c", count * kv_capacity(length + steps + 1)
