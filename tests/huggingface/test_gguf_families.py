@@ -317,7 +317,7 @@ def bytes_only(self):
     self.gguf_writer.add_tokenizer_model("gpt2")
     self.gguf_writer.add_tokenizer_pre("gpt-2")
     self.gguf_writer.add_token_list(words + [f"<{number}>" for number in range(256, %d)])
-    self.gguf_writer.add_token_merges(["z q"])
+    self.gguf_writer.add_token_merges(["<1> <2>"])
     self.gguf_writer.add_eos_token_id(300)
 
 def prepare_metadata(self, vocab_only):
@@ -331,8 +331,12 @@ runpy.run_path(sources + "/convert_hf_to_gguf.py", run_name="__main__")
 
 
 @pytest.mark.trial(long=True)
-@pytest.mark.parametrize("name", tiny_models.TINY)
-def test_a_file_of_llama_cpps_converter_has_the_logits_of_transformers(name, transformers, tmp_path, record_property):
+@pytest.mark.parametrize(
+    ("name", "merge"), [*((name, False) for name in tiny_models.TINY), ("qwen3.5-moe", True), ("smollm3", True)]
+)
+def test_a_file_of_llama_cpps_converter_has_the_logits_of_transformers(
+    name, merge, transformers, tmp_path, record_property
+):
     if not (sources := os.environ.get("LLAMA_CPP_SOURCES")):
         pytest.skip("LLAMA_CPP_SOURCES is not set")
     # The converter reads these fields, for which transformers has defaults. For Granite 4.0, it takes the other width.
@@ -352,9 +356,19 @@ def test_a_file_of_llama_cpps_converter_has_the_logits_of_transformers(name, tra
         model = dcnr.pretrained(file, context=300)
         return logits(without_tensor_types(model.definition), decoded(model), tokens)
 
-    options = ["--outtype", "f32", "--outfile", file := tmp_path / "a.gguf"]
+    options = [
+        "--outtype",
+        "f32",
+        "--outfile",
+        file := tmp_path / "a.gguf",
+        *["--fuse-qkv", "--fuse-gate-up-exps"] * merge,
+    ]
     command = [sys.executable, "-c", _CONVERT % tiny_models.VOCAB, sources, folder, *options]  # noqa: F811
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     record_property("distance", found := float(np.abs(logits_of(file) - expected).max()))
     assert found <= 1e-4
+    run("llama-quantize", file, small := tmp_path / "small.gguf", "Q8_0", "1")
+    run("llama-quantize", "--allow-requantize", small, wide := tmp_path / "wide.gguf", "F32", "1")
+    np.testing.assert_allclose(quantized := logits_of(small), logits_of(wide), atol=1e-4)
+    assert 0 < (quantized - expected).std() < 0.2 * expected.std()
