@@ -5,6 +5,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tracemalloc
@@ -29,8 +30,8 @@ from tests import llama_cpp
 from tests.huggingface import tiny_models
 from tests.huggingface.gguf_files import rewritten, run
 from tests.huggingface.logits import logits
-from tests.huggingface.objects import tensors_of
-from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, Weights
+from tests.huggingface.objects import object_of, tensors_of
+from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, Weights, ollama  # noqa: F401
 from tests.huggingface.test_gguf_base_exports import Imported, command, distance  # noqa: F401
 from tests.huggingface.test_gguf_import import decoded
 
@@ -137,6 +138,23 @@ def test_an_adapter_that_llama_cpp_would_ignore_is_refused(exported, tmp_path):
         save_gguf(tuned, tmp_path / "a.gguf", tmp_path / "a.Modelfile", None)
 
 
+@pytest.mark.trial(long=True)
+@pytest.mark.parametrize("name", MODELS)
+def test_ollama_gives_the_log_probabilities_of_an_export(name, ollama, tmp_path):  # noqa: F811
+    weights, prompt = tiny(name), "The"  # Ollama has each family's tokenizer built in. All agree on single letters.
+    # It reports no log probability for a token that is not text.
+    weights.arrays.get("head", weights.arrays["embedder"])["weight"][128:] = 0
+    ollama.create("tiny", weights.save(tmp_path).with_suffix(".Modelfile"))
+    options = {"temperature": 0, "num_thread": 1, "num_ctx": 256, "num_predict": 1}
+    body = {"raw": True, "stream": False, "logprobs": True, "top_logprobs": 20, "keep_alive": 0, "options": options}
+    likeliest = ollama.ask("/api/generate", model="tiny", prompt=prompt, **body)["logprobs"][0]["top_logprobs"]
+    theirs = {ord(one["token"]): one["logprob"] for one in likeliest if re.fullmatch("[!-~]", one["token"])}
+    objects = {vnode: object_of(arrays) for vnode, arrays in weights.arrays.items()}
+    (ours,) = logits(weights.definition, objects, np.array([list(PROMPT.encode())]))
+    expected = torch.from_numpy(ours[len(prompt) - 1]).log_softmax(0)
+    assert max(abs(float(expected[token]) - logprob) for token, logprob in theirs.items()) <= 2e-2
+
+
 # --- the variants of published files -----------------------------------------------------------------------
 
 
@@ -203,7 +221,7 @@ VARIANTS = {
         lambda _: (
             {
                 **dict.fromkeys(("mistral3.rope.scaling.yarn_log_multiplier", "mistral3.attention.temperature_scale")),
-                **{"mistral3.rope.scaling.mscale_all_dim": 1.0, "mistral3.rope.scaling_beta": 0.1, "tokenizer.ggml.pre": "default"},
+                **{"mistral3.rope.scaling.yarn_beta_fast": 0.0, "tokenizer.ggml.pre": "default"},
             },
             OTHER_MODELS,
         ),
@@ -226,7 +244,8 @@ NOT_IMPORTED = {
     "granite.expert_count: found 8": ("granite", {"granite.expert_count": 8}, {}),
     "the type MXFP4": ("qwen3-moe", {}, {"blk.0.ffn_up_exps.weight": (np.zeros((8, 32, 34), "u1"), "MXFP4")}),
     "qwen3moe.expert_used_count: found 9": ("qwen3-moe", {"qwen3moe.expert_used_count": 9}, {}),
-    "qwen35.rope.dimension_count: found 7": ("qwen3.5", {"qwen35.rope.dimension_count": 7}, {}),
+    "qwen3moe.rope.dimension_count: found 8": ("qwen3-moe", {"qwen3moe.rope.dimension_count": 8}, {}),
+    "yarn": ("qwen3.5", {"qwen35.rope.scaling.type": "yarn", "qwen35.rope.scaling.factor": 4.0}, {}),
     "blk.1.ssm_a: found 0 or more": ("qwen3.5", {}, {"blk.1.ssm_a": -np.arange(6.0)}),
     "sliding_window_pattern: found 2": ("gemma4-12b", {"gemma4.attention.sliding_window_pattern": 2}, {}),
     "proportional RoPE": ("gemma4-12b", {}, {"rope_freqs.weight": np.arange(1, 33)}),
@@ -341,7 +360,7 @@ def test_a_file_of_llama_cpps_converter_has_the_logits_of_transformers(
         pytest.skip("LLAMA_CPP_SOURCES is not set")
     # The converter reads these fields, for which transformers has defaults. For Granite 4.0, it takes the other width.
     defaults = {"num_kv_shared_layers": 0} if name in ("gemma4-12b", "gemma4-26b") else {}
-    defaults |= {"intermediate_size": 128} if name == "granite4.0" else {}
+    defaults |= {"intermediate_size": 128, "mamba_n_groups": 1, "mamba_expand": 2} if name == "granite4.0" else {}
     theirs = tiny_models.saved(transformers, name, folder := tmp_path / "tiny", **defaults)
     config = json.loads((folder / "config.json").read_text()) | {"architectures": [type(theirs).__name__]}
     (folder / "config.json").write_text(json.dumps(config))

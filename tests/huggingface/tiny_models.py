@@ -269,6 +269,6 @@ def saved(transformers, name, folder, **changes):
         extra += [f"{at}.{part}.weight" for part in ("k_proj", "v_proj", "k_norm")]
     tensors = {key: tensor.copy() for key, tensor in load_file(folder / "model.safetensors").items()}
     save_file(
-        tensors | {key: torch.randn(2, 2).numpy() for key in extra}, folder / "model.safetensors", {"format": "pt"}
+        tensors | {key: torch.randn(32, 32).numpy() for key in extra}, folder / "model.safetensors", {"format": "pt"}
     )
     return model

@@ -83,7 +83,9 @@ def config_fields(family: Family, header: Header) -> ConfigFields:
         case "qwen3moe":
             values["norm_topk_prob"] = True
         case "qwen35" | "qwen35moe":
-            values |= {"partial_rotary_factor": 1, "full_attention_interval": own.get("full_attention_interval", 4)}
+            rotated, size = own.get("rope.dimension_count"), values["head_dim"]
+            values["partial_rotary_factor"] = rotated / size if type(rotated) is type(size) is int and size else 1
+            values["full_attention_interval"] = own.get("full_attention_interval", 4)
             if isinstance(recurrent := own.get("attention.recurrent_layers"), list):
                 values["layer_types"] = ["linear_attention" if linear else FULL for linear in recurrent]
         case "gemma4":
@@ -142,10 +144,10 @@ def read_decoder(family: Family, fields: ConfigFields, header: Header) -> Decode
     """Returns the architecture of a file. Raises :class:`~dcnr.errors.InvalidNetwork` for features that are not supported."""
     spec, own, tensors = family.read(fields), _own(family, header), header.tensors
     fixed = {key: value for key, value in _FIXED.items() if key not in own_keys(family).values()}
-    head_dim, rotated = spec.layers[-1].head_dim, own.get("rope.dimension_count")
-    partial = spec.output_gate and type(rotated) is int and rotated in range(2, head_dim, 2)
-    fixed |= {"rope.dimension_count": rotated if partial else head_dim, "attention.value_length": head_dim}
-    fixed["rope.dimension_count_swa"] = spec.head_dim
+    last = spec.layers[-1]
+    rotated = (last.rope.dim if last.rope else 0) or last.head_dim
+    fixed |= {"rope.dimension_count": rotated, "rope.dimension_count_swa": spec.head_dim}
+    fixed["attention.value_length"] = last.head_dim
     if family.gguf == "granite":  # There it is the switch for RoPE.
         fixed["rope.scaling.finetuned"] = True
     for key, value in fixed.items():
@@ -153,17 +155,11 @@ def read_decoder(family: Family, fields: ConfigFields, header: Header) -> Decode
             raise refusal(f"{family.gguf}.{key}", own[key], f"{value}: no variant of this model can be imported")
     if not has_usual_kv_sources(spec):
         raise fields.refuse("num_kv_shared_layers", "a number of blocks that follow a sliding and a full one")
-    full = spec.layers[-1].rope
-    ropes = {full: replace(full, dim=own["rope.dimension_count"])} if partial and full else {}
-    if ROPE_FACTORS in tensors:
-        ropes = {full: _rope_of_factors(tensors[ROPE_FACTORS], family.gguf, spec.layers[-1])}
     factor = (spec.head_dim / score_size(family.gguf, spec)) ** 0.5
-    layers = (
-        replace(
-            layer, scale=layer.scale * factor, rope=layer.rope if layer.window else ropes.get(layer.rope, layer.rope)
-        )
-        for layer in spec.layers
-    )
+    layers = [replace(layer, scale=layer.scale * factor) for layer in spec.layers]
+    if ROPE_FACTORS in tensors:
+        rope = _rope_of_factors(tensors[ROPE_FACTORS], family.gguf, last)
+        layers = [layer if layer.window else replace(layer, rope=rope) for layer in layers]
     types = {name.replace("_shexp", ""): tensor.type for name, tensor in tensors.items()}
     blocks = (f"blk.{number}" for number in range(len(spec.layers)))
     return replace(

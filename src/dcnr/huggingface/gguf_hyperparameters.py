@@ -96,9 +96,10 @@ def hyperparameters(family: Family, spec: DecoderSpec) -> Metadata:
             return {"rope.scaling.type": "none", "rope.scaling.factor": 1.0} | values | _gemma3(spec)
         case "gemma4":
             return values | _gemma4(spec, [kind == SLIDING for kind in config["layer_types"]])
-        case "mistral3":  # The multiplier cancels YaRN's factor.
+        case "mistral3":  # The names in llama.cpp, then in Ollama. The multipliers cancel YaRN's factor.
+            values |= {f"rope.scaling.{key}": 1.0 for key in ("yarn_log_multiplier", "mscale", "mscale_all_dim")}
             beta = config["rope_parameters"]["llama_4_scaling_beta"]
-            return values | {"rope.scaling.yarn_log_multiplier": 1.0, "attention.temperature_scale": beta}
+            return values | dict.fromkeys(("attention.temperature_scale", "rope.scaling_beta"), beta)
         case "qwen35" | "qwen35moe":
             return values | _qwen35(spec, values["rope.dimension_count"] // 2)
     return values
@@ -149,4 +150,5 @@ def _qwen35(spec: DecoderSpec, pairs: int) -> Metadata:
         "ssm.inner_size": delta.value_heads * delta.value_dim,
         # Text has the same position on the three axes of M-RoPE, among which the frequencies alternate.
         "rope.dimension_sections": [(pairs + 2) // 3, (pairs + 1) // 3, pairs // 3, 0],
+        "rope.mrope_interleaved": True,  # For Ollama.
     }
