@@ -134,3 +134,13 @@ def test_the_temporaries_of_training_are_those_of_the_estimate():
     (info,) = compiler.weights.network.vnodes.values()
     estimate = CATALOGUE["gated_delta"].scratch(info.settings, info.inputs, info.outputs)
     assert sum(buffer.nbytes for buffer in compiler._temporaries.values()) == estimate
+
+
+def test_padding_changes_no_gradient():
+    """Later pipeline stages get the examples of a microbatch padded to one length."""
+    arguments = delta_arguments((1, 2, 4, 4), 9)
+    arguments["dy"][5:] = 0
+    padded = computed(**arguments, lengths=(9,))[0]
+    arguments |= {"inputs": [x[:5] for x in arguments["inputs"]], "dy": arguments["dy"][:5]}
+    for ours, unpadded in zip(padded[1:], computed(**arguments, lengths=(5,))[0][1:], strict=True):
+        assert np.array_equal(ours, np.pad(unpadded, ((0, 4), (0, 0))))

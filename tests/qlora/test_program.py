@@ -10,7 +10,7 @@ from dcnr.compute.gradients import Gradients
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
-from dcnr.inference.layers import variants
+from dcnr.inference.layers import delta, variants
 from dcnr.inference.layers.base import FAMILY
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -44,6 +44,10 @@ def every_variant(graph, x):
     return graph.linear(x, out_dim=VOCABULARY, softcap=1.5)
 
 
+def recurrent(graph, x):
+    return graph.linear(delta.FAMILY.test_layers(graph, x), out_dim=VOCABULARY)
+
+
 def copies(graph, x):
     cube = graph.reshape(graph.linear(x, out_dim=60), target_shape=[CONTEXT, 3, 4, 5])
     mixed = graph.linear(graph.transpose(cube, axes=[0, 2, 3, 1]), out_dim=2)
@@ -56,6 +60,7 @@ SIZES = {"layers": 2, "dim": 48, "heads": 4, "vocab": VOCABULARY, "context": CON
 MODELS = {
     "every kernel": lambda: with_layers(every_kernel, label_smoothing=0.1, z_loss=0.01, ignore_index=2),
     "every variant": lambda: with_layers(every_variant, label_smoothing=0.1, z_loss=0.01),
+    "recurrent": lambda: with_layers(recurrent),
     "copies, and no head": lambda: with_layers(copies),
     "llama": lambda: templates.llama(**SIZES),
     "published, with dropout": lambda: templates.published(**SIZES),

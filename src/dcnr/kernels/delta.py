@@ -18,8 +18,8 @@ from dcnr.model.catalogue.recurrent import GATES
 _DECAY, _BETA, _OVERLAP, _SLOPE = range(GATES)
 """The gates of a token and head: the factors of the state and of its update, q · k, and the derivative of log(decay) by ``a``."""
 KEY_BIAS, _LEAST_UPDATE = 1e-10, 1e-15
-"""What keys and updates have in place of 0. So each token adds a little to every element of a state, which would otherwise decay to
-subnormal numbers, on which many CPUs are a hundred times slower. Flushing the state itself would cost instructions in the inner loop."""
+"""What is added to keys, and what replaces smaller updates. So each token adds a little to every element of a state, which would
+otherwise decay to subnormal numbers, on which many CPUs are a hundred times slower. Flushing it would slow down the inner loop."""
 _LEAST_DECAY: Final = 1e-9
 """A smaller factor of the state becomes 0, for the same reason."""
 _KEYS, _VALUES = "f32[rows, key_heads, key_dim]", "f32[rows, heads, value_dim]"
@@ -114,8 +114,10 @@ def gate(
             gates[row, _OVERLAP].store(head, dot(_of(q, head)[row], _of(k, head)[row]))
 
 
-def _nonzero(update: Value) -> Value:
-    return select(magnitude(update) < _LEAST_UPDATE, _LEAST_UPDATE, update)
+def _update(error: Value, beta: Value) -> Value:
+    """Returns ``error * beta``, but nothing tiny. An error of 0 stays 0, so that padding adds nothing to the gradients."""
+    update = error * beta
+    return select((magnitude(update) < _LEAST_UPDATE) & (magnitude(error) > 0.0), _LEAST_UPDATE, update)
 
 
 def _of(heads: Array, head: Value) -> Array:
@@ -219,7 +221,7 @@ def forward(
     def rule(
         at: Value, beta: Value, overlap: Value, s_k: Value, s_q: Value, k: Array, v: Array, u: Array, y: Array
     ) -> _Updates:
-        added = _nonzero((v.read(at) - s_k) * beta)
+        added = _update(v.read(at) - s_k, beta)
         u.write(at, added)
         y.write(at, s_q + added * overlap)
         return [(k, added)]
@@ -235,7 +237,7 @@ def backward_values(
 
     def rule(at: Value, beta: Value, overlap: Value, g_k: Value, q: Array, k: Array, dy: Array, dv: Array) -> _Updates:
         given = dy.read(at)
-        found = _nonzero((g_k + given * overlap) * beta)
+        found = _update(g_k + given * overlap, beta)
         dv.write(at, found)
         return [(q, given), (k, 0.0 - found)]
 
