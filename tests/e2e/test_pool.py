@@ -27,6 +27,7 @@ from dcnr.model.analysis import analyse
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.planning.suggestions import serving_forecast
 from dcnr.planning.training import plan_training
+from dcnr.session.release import WEIGHTS
 from dcnr.system.sizes import size
 from tests.cli.test_suggest import pnodes as candidates
 from tests.e2e import pool_client as client
@@ -51,16 +52,18 @@ def report(text):
 
 
 class Community:
-    """An orchestrator that has the model, and trusted PNodes, each on a host of its own."""
+    """An orchestrator that has the model, and trusted PNodes, each on a host of its own. ``like``: one whose weights need no upload."""
 
-    def __init__(self, internet, stack, folder, file):
+    def __init__(self, internet, stack, folder, file, like):
         self._internet, self._stack, self._folder = internet, stack, folder
         self.home = self._machine("orchestrator")
         self.store = folder / "store"
         self.home.start(f"dcnr orchestrator --listen 0.0.0.0:{PORT} --store {self.store}").shows("listens on")
         self._invite = json.loads(self.home.run("dcnr invite --trusted --uses 100 --json").output)["invite"]
+        if like is not None:
+            shutil.copytree(like.store / WEIGHTS, self.store / WEIGHTS, copy_function=os.link)
         self.home.call(client.add_model, str(file))
-        self.objects = {path.name: path for path in self.store.glob("releases/**/*.safetensors")}
+        self.objects = {path.name: path for path in (self.store / WEIGHTS).iterdir()}
         self.pnodes, self._started = [], 0
 
     def _machine(self, name):
@@ -169,10 +172,10 @@ def founded(internet, file, tmp_path_factory):
     """Returns a function that founds a community."""
     with ExitStack() as stack:
 
-        def found(name):
+        def found(name, like=None):
             folder = tmp_path_factory.mktemp(name, numbered=False)
             stack.callback(shutil.rmtree, folder / "store", ignore_errors=True)
-            return Community(internet, stack, folder, file)
+            return Community(internet, stack, folder, file, like)
 
         yield found
 
@@ -214,8 +217,7 @@ def check_downloads(pool, pnodes):
 
 def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet, pool, founded, model, file):
     memory_bytes = memory_for(lambda pnodes: serving_forecast(model, pnodes)["placement"] is not None, file)
-    large = founded("large")
-    link(large.objects, pool.objects)
+    large = founded("large", like=pool)
     with watching(pool), watching(large):
         large.add(1, 2 * file.stat().st_size + (1 << 30), f"--store {large.store}")
         pool.add(STAGES, memory_bytes)
