@@ -30,8 +30,8 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.idleness import why_idle
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.planner import Planner

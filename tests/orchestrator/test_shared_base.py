@@ -7,7 +7,7 @@ import pytest
 from dcnr.devtools.sim.releases import a_release
 from dcnr.machine import Serve, Served
 from dcnr.model.lora import LoRA
-from dcnr.orchestrator.inference.replicas import ModelVersion
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
 from tests.gguf_releases import BASE, DEFINITION, WRITTEN, order

@@ -18,8 +18,9 @@ from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import ModelVersion, ReplicaSet
+from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.ledger import SettledWork

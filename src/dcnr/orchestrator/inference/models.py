@@ -18,8 +18,9 @@ from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
-from dcnr.orchestrator.inference.replicas import FormerSplit, ModelVersion, Replica, ReplicaSet
+from dcnr.orchestrator.inference.replicas import FormerSplit, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]

@@ -9,8 +9,9 @@ from dcnr.membership.roster import Node
 from dcnr.model.weight_formats import DEFAULT_FORMAT, FALLBACK_FORMAT
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica_placement import choose_pnode
-from dcnr.orchestrator.inference.replicas import ModelVersion, ReplicaSet
+from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.orchestrator.inference.splitting import divide
 
 

@@ -2,121 +2,27 @@
 
 There is one on a fast and near PNode, a spare on another machine, more while requests wait, and a replacement for each that is lost, paused
 or much slower than others. None of this is logged: PNodes drop a replica whose lease no orchestrator renews. Each orchestrator decides
-alone, but all use the same id (:attr:`ModelVersion.id`), so that a PNode loads a model once for all of them.
+alone, but all use the same id (:attr:`.ModelVersion.id`), so that a PNode loads a model once for all of them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
 
-from dcnr.ids import Incarnation, PeerId, Sha256, VNodeId
+from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.model.compatibility import required
-from dcnr.model.graph import canonical_json
-from dcnr.model.inference_memory import memory
-from dcnr.model.network import Network
-from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.model.shared_base import adapter_bytes, base_id
-from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
-from dcnr.orchestrator.inference.source import ModelSource
-from dcnr.orchestrator.inference.splitting import (
-    ModelLayout,
-    Split,
-    beside_stages,
-    divide,
-    layout_of,
-    same_stages,
-    states_of,
-)
+from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.replica_placement import choose_pnode, speeds
+from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, states_of
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.dataset import TokenizerRef
-from dcnr.session.release import Release
-from dcnr.trust.responses import served_id
 
 _FIRST_WAVE = 4
 """Number of PNodes that load a model together for a batch job. Later waves are as large as the number of ready replicas."""
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class ModelVersion:
-    """A model with particular weights, precision and tokenizer, as replicas serve it."""
-
-    effects: Effects
-    source: ModelSource
-    step: int
-    manifest: CheckpointManifest
-    precision: str
-    tokenizer: TokenizerRef | None
-    release: Release | None
-    """The release with these weights, or from which the session started."""
-    released: bool
-    """Whether the weights are those of the release, which never change."""
-    _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
-
-    def in_precision(self, precision: str) -> ModelVersion:
-        """The same weights in another precision. The result is kept, with its needs."""
-        if precision != self.precision and precision not in self._precisions:
-            self._precisions[precision] = replace(self, precision=precision)
-        return self._precisions.get(precision, self)
-
-    @cached_property
-    def id(self) -> str:
-        """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
-        return served_id(
-            self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.source.id
-        )
-
-    @cached_property
-    def states(self) -> dict[VNodeId, Sha256]:
-        return {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
-
-    @cached_property
-    def definition(self) -> bytes:
-        return canonical_json(self.source.written.definition)
-
-    @cached_property
-    def network(self) -> Network:
-        """The model as replicas compute it, whatever row length and adapters its session has."""
-        return rewritten(self.source.written, SERVING)
-
-    @cached_property
-    def need(self) -> ReplicaNeeds:
-        network, limits = self.network, self.effects.limits
-        size, older_bytes = memory(network, self.precision, limits), 0
-        if not WEIGHT_FORMATS[self.precision].always_paged:
-            whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
-            older_bytes = limits.serving_overhead_bytes + whole
-        return ReplicaNeeds(
-            serving=self.id,
-            model=f"{network.id} {self.precision}",
-            size_bytes=size.fixed + size.least + adapter_bytes(self.source.network),
-            older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
-            lora=bool(self.source.network.adapters),
-            format=WEIGHT_FORMATS[self.precision],
-            flops=2 * network.active_parameter_count,
-            node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
-            memory=size,
-            network=network.id,
-            base=base_id(self.source.network, self.states),
-        )
-
-    @cached_property
-    def layout(self) -> ModelLayout:
-        return layout_of(self.network, self.precision, self.source.network)
-
-    @property
-    def name(self) -> str:
-        if self.released and self.release:
-            return self.release.name
-        return self.effects.model_name(self.source.record) or self.source.record.network_name
 
 
 @dataclass(slots=True, kw_only=True)

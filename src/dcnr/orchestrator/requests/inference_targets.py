@@ -10,7 +10,7 @@ from dcnr.ids import NetworkId
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replicas import ModelVersion
+from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases

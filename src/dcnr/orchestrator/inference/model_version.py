@@ -1,0 +1,97 @@
+"""A model with particular weights, and what its replicas need."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+from dcnr.ids import Sha256, VNodeId
+from dcnr.model.compatibility import required
+from dcnr.model.graph import canonical_json
+from dcnr.model.inference_memory import memory
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.shared_base import adapter_bytes, base_id
+from dcnr.model.weight_formats import WEIGHT_FORMATS
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
+from dcnr.orchestrator.inference.source import ModelSource
+from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of
+from dcnr.session.checkpoint import CheckpointManifest
+from dcnr.session.dataset import TokenizerRef
+from dcnr.session.release import Release
+from dcnr.trust.responses import served_id
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ModelVersion:
+    """A model with particular weights, precision and tokenizer, as replicas serve it."""
+
+    effects: Effects
+    source: ModelSource
+    step: int
+    manifest: CheckpointManifest
+    precision: str
+    tokenizer: TokenizerRef | None
+    release: Release | None
+    """The release with these weights, or from which the session started."""
+    released: bool
+    """Whether the weights are those of the release, which never change."""
+    _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
+
+    def in_precision(self, precision: str) -> ModelVersion:
+        """The same weights in another precision. The result is kept, with its needs."""
+        if precision != self.precision and precision not in self._precisions:
+            self._precisions[precision] = replace(self, precision=precision)
+        return self._precisions.get(precision, self)
+
+    @cached_property
+    def id(self) -> str:
+        """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
+        return served_id(
+            self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.source.id
+        )
+
+    @cached_property
+    def states(self) -> dict[VNodeId, Sha256]:
+        return {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
+
+    @cached_property
+    def definition(self) -> bytes:
+        return canonical_json(self.source.written.definition)
+
+    @cached_property
+    def network(self) -> Network:
+        """The model as replicas compute it, whatever row length and adapters its session has."""
+        return rewritten(self.source.written, SERVING)
+
+    @cached_property
+    def need(self) -> ReplicaNeeds:
+        network, limits = self.network, self.effects.limits
+        size, older_bytes = memory(network, self.precision, limits), 0
+        if not WEIGHT_FORMATS[self.precision].always_paged:
+            whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
+            older_bytes = limits.serving_overhead_bytes + whole
+        return ReplicaNeeds(
+            serving=self.id,
+            model=f"{network.id} {self.precision}",
+            size_bytes=size.fixed + size.least + adapter_bytes(self.source.network),
+            older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
+            lora=bool(self.source.network.adapters),
+            format=WEIGHT_FORMATS[self.precision],
+            flops=2 * network.active_parameter_count,
+            node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
+            memory=size,
+            network=network.id,
+            base=base_id(self.source.network, self.states),
+        )
+
+    @cached_property
+    def layout(self) -> ModelLayout:
+        return layout_of(self.network, self.precision, self.source.network)
+
+    @property
+    def name(self) -> str:
+        if self.released and self.release:
+            return self.release.name
+        return self.effects.model_name(self.source.record) or self.source.record.network_name
