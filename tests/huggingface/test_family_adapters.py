@@ -54,10 +54,8 @@ def test_all_linear_there_and_back(name, peft, transformers, tmp_path):
         imported.objects[vnode] = object_of({n: random.normal(0, 0.1, s).astype("f4") for n, s in shapes.items()})
     wanted = imported.served(TOKENS[0], tmp_path)
     imported.export(tmp_path / "ours")
-    # For Qwen3.5, AutoModelForCausalLM gives the language model alone.
-    for kind in {type(model), transformers.AutoModelForCausalLM if "qwen" in name else type(model)}:
-        adapted = loaded(peft, kind.from_pretrained(folder), tmp_path / "ours")
-        np.testing.assert_allclose(expected(adapted, TOKENS)[0], wanted, atol=2e-4, err_msg=kind.__name__)
+    adapted = loaded(peft, type(model).from_pretrained(folder), tmp_path / "ours")
+    np.testing.assert_allclose(expected(adapted, TOKENS)[0], wanted, atol=2e-4)
     again = Imported(folder, tmp_path / "ours")
     assert again.lora == imported.lora
     assert np.array_equal(again.served(TOKENS[0], tmp_path), wanted)
@@ -65,6 +63,9 @@ def test_all_linear_there_and_back(name, peft, transformers, tmp_path):
     imported.export_merged(tmp_path / "merged")
     merged = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "merged").eval()
     np.testing.assert_allclose(expected(merged, TOKENS)[0], wanted, atol=2e-4)
+    if "text_config" in TINY[name]:  # The language model alone has other module names.
+        with pytest.raises(ValueError, match="not found in the base model"):
+            peft.PeftModel.from_pretrained(merged, tmp_path / "ours")
 
 
 def test_a_vision_tower_is_skipped_by_name_and_layers_are_counted_in_the_wrapper(peft, transformers, tmp_path):

@@ -124,7 +124,7 @@ def write_adapter(
     prepare_folder(folder)
     arrays: dict[str, Array] = {}
     widths: dict[str, int] = {}
-    wrapper = "" if _layout_of(base) in FAMILIES else _layout_of(base)
+    wrapper = _layout_of(base) not in ("", *FAMILIES)
     prefix = "model.language_model" if wrapper else match.family.prefix
     for name, module in modules.items():
         a, b = module.matrices(weights, lora.rank)
@@ -132,8 +132,8 @@ def write_adapter(
         parent, last = f".{name}".split(".")[-2:]
         # GPT-2 has two modules `c_proj`, and peft would take a shared expert's `up_proj` for that of all experts.
         widths[f"{parent}.{last}" if last == "c_proj" or parent == "shared_expert" else last] = len(module.parts)
-    # Vision and audio models have modules of the same names. Qwen3.5 also loads without them, and peft then renames the tensors.
-    within = r"model\.(language_model\.|(?=layers))" if wrapper.startswith("qwen") else r"model\.language_model\."
+    # Vision and audio models have modules of the same names. On the language model alone, peft then fails instead of loading nothing.
+    modules_within = rf"{re.escape(prefix)}\.(.*\.)?({'|'.join(widths)})"
     (folder / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
     write_tokenizer(folder, tokenizer, chat_template, generation or {}, match.written.positions)
     write_card(folder, provenance, licence, library="peft")
@@ -149,7 +149,7 @@ def write_adapter(
         "lora_alpha": alpha,
         "rank_pattern": {name: width * lora.rank for name, width in widths.items() if width > 1},
         "alpha_pattern": {name: width * alpha for name, width in widths.items() if width > 1},
-        "target_modules": rf"{within}(.*\.)?({'|'.join(widths)})" if wrapper else list(widths),
+        "target_modules": modules_within if wrapper else list(widths),
         "fan_in_fan_out": match.family.transposed,
         "bias": "none",
         "lora_dropout": 0.0,
