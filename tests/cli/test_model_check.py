@@ -16,8 +16,12 @@ from dcnr.verification.model_check import lazy_weights
 from tests.huggingface import text_folders
 from tests.huggingface.conftest import transformers  # noqa: F401
 from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, make  # noqa: F401
+from tests.huggingface.tiny_models import TINY, saved
 
 pytestmark = pytest.mark.filterwarnings("ignore")
+
+IN_CI = ("qwen3-moe", "gemma4-e2b")
+"""transformers merges the experts of the first when it loads them. The second has a wrapper, stored buffers and a tied norm."""
 
 
 def checked(folder, *options):
@@ -34,6 +38,18 @@ def test_a_correct_import_passes_and_the_report_has_no_path(transformers, tmp_pa
     assert "tokenizer equal for 8 samples chat_template equal for 4 samples" in report
     assert report.endswith("verdict passed")
     assert "secret" not in report
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(n, marks=() if n in IN_CI else pytest.mark.trial(long=True)) for n in TINY]
+)
+def test_the_newer_families_pass_in_their_published_layouts(name, transformers, tmp_path, record_property):  # noqa: F811
+    saved(transformers, name, tmp_path)
+    code, report = checked(tmp_path, "--json", "--tokens", "300")
+    record_property("errors", [report[part]["relative_errors"]["logits"] for part in ("float32", "int8")])
+    assert code == 0, report
+    assert not report["kernels"].startswith("none")
+    assert report["float32"]["max_logit_error"] < 1e-4
 
 
 def test_another_tokenizer_or_template_fails(transformers, tmp_path, monkeypatch):  # noqa: F811

@@ -25,10 +25,9 @@ from dcnr.verification.model_check import in_dcnr, in_transformers
 
 _COMPARED = 256
 """Number of evenly spaced positions whose hidden states and logits are kept."""
-_QUANTILE = 0.9
-"""Share of the positions that must be within the tolerance. Where two experts nearly tie, any rounding changes a token's choice."""
-_TOLERANCES = {"float32": 1e-3, "int8": 0.25}
-"""Largest relative error of hidden states and logits."""
+_TOLERANCES = {"float32": (1e-3, 0.9), "int8": (0.25, 0.5)}
+"""Largest relative error of hidden states and logits, and the share of the positions that must be within it. Where two experts nearly
+tie, rounding changes a token's choice: rarely in float32, and often in int8."""
 _PROSE = "".join(topics[name] for name in ("objects", "naming", "exceptions", "types"))
 """English text that every Python has: a part of its documentation."""
 _TEXTS = (
@@ -70,19 +69,23 @@ def compare(
         ("int8", partial(in_dcnr.on_kernels, network, backend)),
     ):
         states = in_dcnr.hidden_states(network, model, tokens, kept, compute)
-        results[name] = _deviation(states, expected, _TOLERANCES[name], partial(progress, name))
+        results[name] = _deviation(states, expected, *_TOLERANCES[name], partial(progress, name))
     return results | {"kernels": backend.target.cpu if backend.target else f"none, but torch: {backend.fallback}"}
 
 
 def _deviation(
-    states: Iterable[Tensor], expected: Sequence[Tensor], tolerance: float, progress: Callable[[int, int], None]
+    states: Iterable[Tensor],
+    expected: Sequence[Tensor],
+    tolerance: float,
+    share: float,
+    progress: Callable[[int, int], None],
 ) -> dict[str, Any]:
     errors: dict[str, float] = {}
     names = ("embedding", *(f"block {number}" for number in range(len(expected) - 2)), "logits")
     for name, ours, theirs in zip(names, states, expected, strict=True):
         # Standard deviations, because a constant that is added to all logits means nothing.
         relative = (ours - theirs).std(-1) / theirs.std(-1).clamp(min=1e-30)
-        errors[name] = relative.nan_to_num(1e30).quantile(_QUANTILE).item()
+        errors[name] = relative.nan_to_num(1e30).quantile(share).item()
         progress(len(errors), len(expected))
     first = next((name for name, error in errors.items() if error > tolerance), None)
     divergences = [

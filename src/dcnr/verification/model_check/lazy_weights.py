@@ -42,7 +42,10 @@ class LazyWeight(Tensor):
             result = func(*tree_map_only(cls, lambda weight: weight.load(), args), **(kwargs or {}))
             return tree_map_only(Tensor, cls, result) if func.is_view else result.float()
         if func is torch.ops.aten.mm.default and not isinstance(args[0], cls):
-            chunks = args[1].load().split(max(1, _CHUNK_VALUES // len(args[1])), dim=1)
-            return torch.cat([args[0] @ chunk.float() for chunk in chunks], dim=1)
+            # Products that were kept until the end would lie between the freed chunks, and fragment the heap.
+            step, product = max(1, _CHUNK_VALUES // len(args[1])), torch.empty(len(args[0]), args[1].shape[1])
+            for chunk, part in zip(args[1].load().split(step, 1), product.split(step, 1), strict=True):
+                part.copy_(args[0] @ chunk.float())
+            return product
         args, kwargs = tree_map_only(cls, lambda weight: weight.load().float(), (args, kwargs or {}))
         return func(*args, **kwargs)
