@@ -3,18 +3,26 @@
 The digests are stored. ``python -m tests.inference.test_equal_bits`` checks them without pytest and torch, as under an emulator.
 """
 
+import os
 import platform
+import subprocess
 import sys
+from pathlib import Path
+
+import numpy as np
 
 from dcnr.huggingface.decoder import build
-from dcnr.huggingface.families import FAMILIES
+from dcnr.huggingface.families import FAMILIES, family_of
 from dcnr.inference import adapters
 from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder
 from dcnr.inference.serving_class import digest_of, known_answer
 from dcnr.kernels.target import find_target
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
 from dcnr.model.rewrite import SERVING, rewritten
+from tests.huggingface.tiny_models import TINY, spec_of
 
 LENGTH = 150
 SIZES = {
@@ -35,6 +43,8 @@ CONFIGS = {
     "gemma3_text": SIZES | WINDOWS,
     "starcoder2": SIZES | {"hidden_act": "gelu"},
 }
+IN_CI = ("qwen3.5-moe", "gemma4-e2b", "gemma4-26b")
+"""The models of ``TINY`` that together run every kernel of the newer families. The others are long trials."""
 TEMPLATES = ("gpt", "llama", "published")
 KNOWN_ANSWERS = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "4eab95d3a70f", "gguf": "120057b2d13c"}
 """The released serving classes. They are in fingerprints and stored evidence, and must never change."""
@@ -48,16 +58,36 @@ DIGESTS = {
     "gemma": "8182478693ca",
     "gemma3_text": "65e48b9ee802",
     "starcoder2": "4db45ed2d014",
+    "gemma3": "ebb43015f59b",
+    "granite": "5d4fcd8aff74",
+    "granite4.0": "8bff73365152",
+    "smollm3": "ad4c03ab7e69",
+    "ministral3": "7601b403eb03",
+    "qwen3.5": "b759dc5f7c34",
+    "qwen3-moe": "09113c7861e6",
+    "qwen3.5-moe": "1e4f9ef9e7dc",
+    "gemma4-e2b": "421910eb6215",
+    "gemma4-12b": "7c158a08593c",
+    "gemma4-26b": "dd7c8c6855d4",
     "template gpt": "9a6e73161552",
     "template llama": "0705abe95cec",
     "template published": "be6d9b1d2f8e",
 }
 
 
+def graph_of(name, length):
+    """Returns the graph of a model of ``CONFIGS`` or ``TINY``."""
+    spec = (
+        spec_of(name)
+        if name in TINY
+        else FAMILIES[name].read(FAMILIES[name].fields(CONFIGS[name] | {"model_type": name}))
+    )
+    return build(spec.within(length), name, length)
+
+
 def network_of(name):
-    if name in CONFIGS:
-        family = FAMILIES[name]
-        graph = build(family.read(family.fields(CONFIGS[name] | {"model_type": name})).within(LENGTH), name, LENGTH)
+    if name in CONFIGS or name in TINY:
+        graph = graph_of(name, LENGTH)
     else:
         graph = getattr(templates, name.removeprefix("template "))(layers=2, dim=96, heads=4, vocab=333, context=LENGTH)
     return rewritten(analyse(graph.definition()), SERVING)
@@ -69,15 +99,24 @@ def digest(network, target="native", threads=1, rows=LENGTH):
 
 
 def pytest_generate_tests(metafunc):
+    import pytest
+
     from tests.kernels.running import RUNNABLE
 
-    for name, values in {"name": DIGESTS, "target": RUNNABLE, "precision": KNOWN_ANSWERS}.items():
+    def models(names):
+        long = pytest.mark.trial(long=True)
+        return [pytest.param(name, marks=long if name in TINY and name not in IN_CI else ()) for name in names]
+
+    emulated = [pytest.param(list(DIGESTS), marks=(pytest.mark.trial(long=True), pytest.mark.timeout(1500)), id="all")]
+    cases = {"name": models(DIGESTS), "newer": models(TINY), "emulated": emulated}
+    for name, values in (cases | {"target": RUNNABLE, "precision": KNOWN_ANSWERS}).items():
         if name in metafunc.fixturenames:
             metafunc.parametrize(name, values)
 
 
 def test_every_family_and_template_has_a_digest():
-    assert list(DIGESTS) == [*FAMILIES, *(f"template {name}" for name in TEMPLATES)]
+    assert {*CONFIGS, *(family_of(config).model_type for config in TINY.values())} == FAMILIES.keys()
+    assert list(DIGESTS) == [*CONFIGS, *TINY, *(f"template {name}" for name in TEMPLATES)]
     assert len(set(DIGESTS.values())) == len(DIGESTS)
 
 
@@ -85,6 +124,44 @@ def test_a_family_has_its_digest_with_all_code_threads_and_batches(name, target)
     network = network_of(name)
     for threads, rows in ((1, 1), (2, 128), (3, 7), (4, 33)):
         assert digest(network, target, threads, rows) == DIGESTS[name], (threads, rows)
+
+
+def test_other_sequences_in_the_batch_change_no_bit(newer):
+    network, random = network_of(newer), np.random.default_rng(0)
+    specs = {f"{vnode}.{spec.name}": spec.shape for vnode, info in network.vnodes.items() for spec in info.parameters}
+    weights = {key: random.normal(0, shape[-1] ** -0.5 if shape[1:] else 1, shape) for key, shape in specs.items()}
+    decoder, tokens = Decoder(network, weights, slots=4), random.integers(0, 61, (3, 70)).tolist()
+    (alone,) = decoder.step([(3, position, token) for position, token in enumerate(tokens[0])])
+    together = []
+    for step in range(10):  # Two sequences prefill in chunks of 7 and 3 tokens, while one decodes.
+        chunks = ((slot, range(step * size, (step + 1) * size)) for slot, size in ((1, 3), (0, 7), (2, 1)))
+        together.append(decoder.step([(slot, at, tokens[slot][at]) for slot, chunk in chunks for at in chunk])[0][3:10])
+    assert np.concatenate(together).tobytes() == alone.tobytes()
+
+
+ON_AARCH64 = """
+import platform, sys
+from dcnr.inference.compiler import Backend
+from dcnr.inference.serving_class import digest_of
+from dcnr.kernels.target import find_target
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+networks = (analyse(from_canonical_json(line)) for line in sys.stdin.buffer.read().splitlines())
+backend = Backend(target=find_target(), threads=2)
+print(platform.machine(), *(digest_of(network, "int8", backend, (1, 2, 33, 114)) for network in networks))
+"""
+"""A program that needs only numpy and llvmlite."""
+
+
+def test_aarch64_has_the_same_bits(emulated):
+    from tests.aarch64 import aarch64_python
+
+    printed = subprocess.check_output(
+        [*aarch64_python(), "-c", ON_AARCH64],
+        input=b"\n".join(canonical_json(network_of(name).definition) for name in emulated),
+        env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "src")},
+    )
+    assert printed.decode().split() == ["aarch64", *(DIGESTS[name] for name in emulated)]
 
 
 def test_every_number_of_rows_gives_the_digest():

@@ -14,18 +14,17 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.huggingface.decoder import build
-from dcnr.huggingface.families import FAMILIES
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.qlora.engines import int8_engines
 from tests.aarch64 import aarch64_python
-from tests.inference.test_equal_bits import CONFIGS, TEMPLATES
+from tests.huggingface.tiny_models import TINY
+from tests.inference.test_equal_bits import CONFIGS, IN_CI, TEMPLATES, graph_of
 from tests.kernels.running import RUNNABLE
 from tests.qlora.sessions import ALL, Session, digest
 from tests.qlora.stages import Stages
 
-NAMES = [*FAMILIES, *(f"template {name}" for name in TEMPLATES)]
+NAMES = [*CONFIGS, *TINY, *(f"template {name}" for name in TEMPLATES)]
 FILE = Path(__file__).with_name("digests.json")
 DIGESTS = json.loads(FILE.read_text())
 LENGTH = 75
@@ -36,9 +35,8 @@ SOME = 600_000
 
 @cache
 def session_of(name):
-    if name in CONFIGS:
-        family = FAMILIES[name]
-        graph = build(family.read(family.fields(CONFIGS[name] | {"model_type": name})).within(LENGTH), name, LENGTH)
+    if name in CONFIGS or name in TINY:
+        graph = graph_of(name, LENGTH)
     else:
         options = {"dropout": 0.1} if name == "template gpt" else {}
         make = getattr(templates, name.removeprefix("template "))
@@ -84,6 +82,12 @@ def test_threads_checkpointing_and_parallelism_change_no_bit(name):
         "many segments": Stages(session, int8_engines(1), "abcabcabc").trained(),
     }
     assert {how: digest(objects) for how, objects in found.items()} == dict.fromkeys(found, DIGESTS[name])
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("name", IN_CI)
+def test_the_kernels_of_the_newer_families_keep_their_bits(name):
+    assert digest(session_of(name).data_parallel(int8_engines(2))) == DIGESTS[name]
 
 
 @pytest.mark.parametrize("target", [name for name in RUNNABLE if name != "native"])
