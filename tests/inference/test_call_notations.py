@@ -103,7 +103,9 @@ PLACE = {"type": "object", "properties": {"zip": NUMBER, "City": TEXT}, "require
     ("schema", "valid", "invalid"),
     [
         (TEXT, ["", 'a\n"b" \\ <', "\n"], []),
-        (TEXT | {"minLength": 2, "maxLength": 3}, ["ab", "公\nü"], ["", "a", "abcd"]),
+        (TEXT | {"maxLength": 3}, ["", "公\nü"], ["abcd"]),
+        (TEXT | {"maxLength": 5000}, ["a < b\n" * 9], []),
+        (TEXT | {"minLength": 1}, ["<", "\n", "<b></b>"], [""]),
         ({"enum": ["a", "ab", None]}, ["a", "ab", None], ["b", 1]),
         ({"type": ["string", "null"]}, [None, "nullable"], []),
         ({"$ref": "#/$defs/n"}, [-12], [1.5, "a"]),
@@ -120,6 +122,15 @@ def test_a_grammar_allows_valid_arguments_in_the_models_own_notation(schema, val
     texts = [calls.written([{"name": "f", "arguments": {"a": value}}]) for value in (*valid, *invalid)]
     assert [accepts(output, text, special) for text in texts] == [True] * len(valid) + [False] * len(invalid)
     assert not accepts(output, calls.written([{"name": "f", "arguments": {}}]), special)
+
+
+@BOTH
+def test_a_value_that_the_notation_cannot_constrain_is_json(calls):
+    output = tool(TEXT | {"minLength": 20, "maxLength": 5000}, calls, call_required=True)
+    values = [json.dumps(text) for text in ("</parameter>" * 2, "short")]
+    long, short = (tagged(one) if calls == TAGS else f"<|tool_call>call:f{{a:{one}}}<tool_call|>" for one in values)
+    assert (accepts(output, long, True), accepts(output, short, True)) == (True, False)
+    assert parsed(output, long).calls == (ToolCall("f", f'{{"a": {values[0]}}}'),)
 
 
 @BOTH

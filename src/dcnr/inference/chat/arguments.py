@@ -93,6 +93,8 @@ def _constants(values: Iterable[Any], types: Sequence[object] = ()) -> list[Sche
 
 def is_plain(schema: Schema, kind: str) -> bool:
     """Whether one of the :func:`alternatives` is a string, array or object (``kind``) that a grammar need not leave to JSON."""
+    if schema.get("minLength", 0) not in ((0,) if "maxLength" in schema else (0, 1)):
+        return False  # Keeping the end marker out of a text with such bounds exceeds the limits of llguidance.
     return schema.get("type") == kind and all(isinstance(one, _PLAIN[kind].get(key, ())) for key, one in schema.items())
 
 

@@ -1,6 +1,6 @@
 """Compiles a tool's schema to Lark rules for arguments that are not JSON, as :mod:`~dcnr.inference.chat.arguments` reads them.
 
-Structure, constants and the lengths of strings are enforced in the model's own notation. Any other subschema, such as one with a
+Structure, constants and the maximum lengths of strings are enforced in the model's own notation. Any other subschema, such as one with a
 ``pattern``, is left to llguidance, and so the model has to write its value as JSON.
 """
 
@@ -63,14 +63,24 @@ class ArgumentRules:
             schema = moved(schema, "#/$defs/root") | {"$defs": {"root": moved(self._root, "#/$defs/root")}}
         return self._add(json_rule(schema))
 
+    def _text_until(self, schema: Schema, begin: str, space: str, end: str) -> str:
+        """Adds a rule for ``begin``, a string of a plain schema, an optional ``space``, and the first ``end``. It is a lazy lexeme, because
+        excluding ``end`` from a text with a ``maxLength`` exceeds the limits of llguidance."""
+        gap = f"{json.dumps(space)}?" if space else ""
+        text = f"{_text(schema)} {gap} {json.dumps(end)}"
+        if schema.get("minLength"):  # It is 1.
+            text = f"({text}) & ~({gap} {json.dumps(end)} {ANY})"
+        name = f"part_{len(self._rules)}"
+        self._rules[f"{name}[lazy]"] = f"{self._literal(begin)} ({text})"
+        return name
+
     def _parameter(self, schema: object) -> str:
         def text(choice: Schema) -> str:
             if isinstance(choice.get("const"), str):
                 return json.dumps(choice["const"] + _TAG_END)
             if "const" in choice:
                 return " | ".join(json.dumps(word + _TAG_END) for word in ("null", "None"))
-            # With the end tag in the terminal, the lexer need not guess whether a line break belongs to the text.
-            return self._add(f"({_text(choice, PARAMETER_END)}) {json.dumps(_TAG_END)}", "PART")
+            return self._text_until(choice, "", "\n", PARAMETER_END) + ' "\\n"'
 
         def value(choice: Schema) -> str:
             python = f" | {json.dumps(str(choice['const']))}" if _is_word(choice) else ""
@@ -91,9 +101,9 @@ class ArgumentRules:
         if schema.keys() == {"type", "const"}:
             return self._literal(arguments.written_gemma(schema["const"])) + ' | "None"' * (schema["const"] is None)
         if is_plain(schema, "string"):
-            text, quote = self._add(_text(schema, QUOTE), "PART"), self._literal(QUOTE)
-            if quote == json.dumps(QUOTE):  # It is no special token, so the lexer must see it as the string's end.
-                return self._add(f"{quote} {text} {quote}", "PART")
+            if (quote := self._literal(QUOTE)) == json.dumps(QUOTE):  # It is no special token.
+                return self._text_until(schema, QUOTE, "", QUOTE)
+            text = self._add(f"{_text(schema)} & ~({ANY} {json.dumps(QUOTE)} {ANY})", "PART")
             return f"{quote} {text}{'?' * (not schema.get('minLength'))} {quote}"
         if is_plain(schema, "array") and (most := schema.get("maxItems")) != 0:
             item, least = self._value(schema.get("items", True)), schema.get("minItems", 0)
@@ -130,10 +140,8 @@ def _listed(schema: Schema) -> dict[str, object]:
     return {key: listed.get(key, others) for key in (*listed, *map(str, schema.get("required", ())))}
 
 
-def _text(schema: Schema, end: str) -> str:
-    """A terminal for the strings of a plain schema that do not contain the marker ``end``."""
-    length = f"{{{schema.get('minLength', 0)},{schema.get('maxLength', '')}}}"
-    return f"/(?s:.{length})/ & ~({ANY} {json.dumps(end)} {ANY})"
+def _text(schema: Schema) -> str:
+    return f"/(?s:.{{{schema.get('minLength', 0)},{schema.get('maxLength', '')}}})/"
 
 
 def _is_word(schema: Schema) -> bool:

@@ -182,10 +182,6 @@ export function Chat({ me, state }) {
       <div class="toolbar">
         ${toggle("list", "Chats")}
         <span class="muted">${serving.name}</span>
-        ${serving.thinking_switch && html`
-          <label class="check" title="The model reasons before it answers, which takes longer.">
-            <input type="checkbox" checked=${Boolean(chat.think)} onChange=${(event) => change({ think: event.target.checked })} />Think
-          </label>`}
         ${toggle("settings", "Settings")}
         <button onClick=${() => (setDraft(newChat(chat)), open())}>New chat</button>
       </div>
@@ -215,6 +211,10 @@ export function Chat({ me, state }) {
           <${Serving} serving=${serving} waiting=${writing && !writing.content} />
           <${Failure} error=${full && "this browser's storage is full, so this conversation is not kept: delete old ones"} />
         </div>
+        ${serving.thinking_switch && html`
+          <label class="check start muted note">
+            <input type="checkbox" checked=${Boolean(chat.think)} onChange=${(event) => change({ think: event.target.checked })} />Think first (slower)
+          </label>`}
         <${Composer} key=${chat.id} label="Your message" initial=${unsent.get(slot)} onText=${(text) => unsent.set(slot, text)} action="Send" cancel="Stop" disabled=${Boolean(writing)} onCancel=${writing && (() => stop.current.abort())} onSubmit=${say(chat.messages.length)} />
       </div>
       ${rated && html`<${Rating} me=${me} rating=${rated.rating} messages=${promptOf(chat, chat.messages.slice(0, rated.at + 1))} onClose=${onRated} />`}
