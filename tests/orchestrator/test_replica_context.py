@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dcnr.huggingface.decoder import build
 from dcnr.ids import PeerId
 from dcnr.machine import Serve
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.inference_memory import memory
+from dcnr.model.inference_memory import memory, state_slots
+from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.positions import with_context
+from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import llama
 from dcnr.session.recipe import FEATURES, LONG_CONTEXT
+from tests.huggingface.tiny_models import spec_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.pnode.lab import Lab
 from tests.pnode.test_servings import MODEL, states
@@ -38,9 +42,8 @@ def test_a_pnode_serves_as_much_of_the_context_as_its_memory_allows() -> None:
         return state.context
 
     assert admitted(LEAST) == 128
-    assert (
-        admitted(LEAST + 20_000 * NEEDS.cache.position) == 5120
-    )  # Half of the least and of half of the rest, in pages.
+    # Half of the least and of half of the rest, in pages.
+    assert admitted(LEAST + 20_000 * NEEDS.cache.position) == 5120
     assert admitted(1 << 30) == POSITIONS
     assert admitted(1 << 30, context=0) == 128, "the clients of an older orchestrator send no more"
 
@@ -117,3 +120,39 @@ def test_a_batch_job_gets_every_pnode_with_room_and_frees_them_at_its_end() -> N
     assert bench.serving() == []
     bench.follow(2, replicas=2)
     assert len(bench.serving()) == 2
+
+
+QWEN = analyse(build(spec_of("qwen3.5", hidden_size=2048, intermediate_size=8192), "qwen", 64).definition())
+
+
+def test_state_per_sequence_is_part_of_the_cache_that_training_can_take_back() -> None:
+    needs = memory(rewritten(QWEN, SERVING), "int8", LIMITS)
+    assert needs.fixed == LIMITS.serving_overhead_bytes + serving_bytes(rewritten(QWEN, SERVING), "int8")[0]
+    for memory_bytes, slots in ((needs.fixed + needs.least, 5), (1 << 30, 40)):
+        lab = Lab(memory_bytes=memory_bytes).link()
+        lab.deliver(replace(MODEL, definition=canonical_json(QWEN.definition), context=512, precision="int8"))
+        (serve,), state = lab.take(Serve), states(lab)["one"]
+        assert state_slots(needs.cache.tokens(serve.cache_bytes)) == slots
+        assert state.spare_bytes >= (slots - 5) * needs.cache.sequence
+        assert serve.cache_bytes + needs.fixed <= state.reserved_bytes <= memory_bytes
+
+
+def test_the_stages_of_a_model_with_state_get_the_slots_for_which_all_have_memory() -> None:
+    network, slots = rewritten(QWEN, SERVING), []
+    whole = memory(network, "int8", LIMITS)
+    largest = whole.fixed + whole.least - 1
+    for size in range(largest, LIMITS.serving_overhead_bytes, -(1 << 20)):
+        bench = Bench(network=QWEN)
+        peers = [bench.join(name, memory_bytes=size) for name in "ab"]
+        bench.follow()
+        if not contexts(bench):
+            break
+        orders = [order for peer in peers for order in bench.asked[peer].values()]
+        (positions,) = {order.positions for order in orders}
+        for part in orders[0].parts:
+            stage = memory(network, "int8", LIMITS, part.vnodes, positions)
+            assert stage.fixed + stage.least <= size
+        slots.append(state_slots(positions))
+    assert slots == sorted(slots, reverse=True)
+    assert slots[0] == 40
+    assert 6 <= slots[-1] < 12
