@@ -1,7 +1,7 @@
 """A mixture of experts that fits on no machine is served and fine-tuned by PNodes in network namespaces.
 
 ``POOL_GGUF`` names a file, such as that of ``python -m tests.random_gguf moe-8b-a1b FILE``. Without it, the model is tiny, so that its
-PNodes have too little memory for half of the stages, but more than half of the file. ``pytest -s`` shows the figures.
+PNodes have too little memory for a split in two, but more than half of the file. ``pytest -s`` shows the figures.
 """
 
 import bisect
@@ -44,6 +44,8 @@ THREADS, PORT, STAGES = 2 if GIVEN else 1, 50050, 3
 ROUNDS = {0.0: 3, 0.001: 5, 0.02: 3} if GIVEN else {0.001: 1, 0.02: 1}
 """Number of answers of each network, by the one-way delay between machines in seconds."""
 TOKENS = 48
+BESIDE_SERVING, BESIDE_TRAINING = LIMITS.pnode_overhead_bytes, 550 << 20
+"""Memory that ``--memory`` does not count: the PNode's own process, and in training also the one that runs the kernels of its stage."""
 BEGUN = time.monotonic()
 
 
@@ -187,18 +189,19 @@ def pool(founded, file):
     return community
 
 
-def memory_for(fits, file):
-    """Returns a value of ``--memory`` with which ``fits(PNodes)`` holds for three of them, but not for two."""
+def memory_for(fits, file, beside_bytes):
+    """Returns a value of ``--memory`` with which ``fits(PNodes)`` holds for three of them, but not for two. For a given file, it is half
+    of that together with ``beside_bytes``."""
     if GIVEN:
-        return file.stat().st_size // 2 - LIMITS.pnode_overhead_bytes
+        return file.stat().st_size // 2 - beside_bytes
     sizes = range(0, 1 << 30, 1 << 19)
     three, two = (bisect.bisect(sizes, False, key=lambda one, n=n: fits(candidates(*[one] * n))) for n in (3, 2))
     return sizes[(three + two) // 2]
 
 
-def check_memory(pnodes, memory_bytes):
+def check_memory(pnodes, memory_bytes, beside_bytes):
     report(f"--memory {size(memory_bytes)}, resident peaks: {', '.join(size(one.peak_bytes) for one in pnodes)}")
-    assert all(0 < one.peak_bytes <= memory_bytes + LIMITS.pnode_overhead_bytes for one in pnodes)
+    assert all(0 < one.peak_bytes < memory_bytes + beside_bytes for one in pnodes)
 
 
 def check_downloads(pool, pnodes):
@@ -216,7 +219,9 @@ def check_downloads(pool, pnodes):
 
 
 def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet, pool, founded, model, file):
-    memory_bytes = memory_for(lambda pnodes: serving_forecast(model, pnodes)["placement"] is not None, file)
+    memory_bytes = memory_for(
+        lambda pnodes: serving_forecast(model, pnodes)["placement"] is not None, file, BESIDE_SERVING
+    )
     large = founded("large", like=pool)
     with watching(pool), watching(large):
         large.add(1, 2 * file.stat().st_size + (1 << 30), f"--store {large.store}")
@@ -255,7 +260,7 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
             stages[spare] = stages.pop(lost)
             assert {pnode: pnode.weights().keys() for pnode in pool.pnodes} == stages
             assert found["tokens"] == large.home.call(client.answer, len(found["tokens"]), seed)["tokens"]
-    check_memory(everybody, memory_bytes)
+    check_memory(everybody, memory_bytes, BESIDE_SERVING)
 
 
 def test_three_pnodes_take_lora_steps(pool, model, file):
@@ -267,7 +272,7 @@ def test_three_pnodes_take_lora_steps(pool, model, file):
         except NoCapacity:
             return False
 
-    memory_bytes = memory_for(fits, file)
+    memory_bytes = memory_for(fits, file, BESIDE_TRAINING)
     with watching(pool):
         pool.add(STAGES, memory_bytes)
         trained, everybody = pool.home.call(client.train), list(pool.pnodes)
@@ -277,4 +282,4 @@ def test_three_pnodes_take_lora_steps(pool, model, file):
         assert len(trained["stages"]) == STAGES
         assert trained["losses"][-1] < trained["losses"][0]
         check_downloads(pool, everybody)
-    check_memory(everybody, memory_bytes)
+    check_memory(everybody, memory_bytes, BESIDE_TRAINING)
