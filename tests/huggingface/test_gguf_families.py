@@ -22,6 +22,9 @@ from dcnr.huggingface import gguf_file, gguf_import
 from dcnr.huggingface.gguf_reader import read_header
 from dcnr.huggingface.gguf_sources import local_part
 from dcnr.huggingface.wrappers import text_config
+from dcnr.inference.compiler import Backend
+from dcnr.inference.decoder import Decoder
+from dcnr.inference.stored_weights import StoredWeights
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import TARGETS
 from dcnr.model.tensor_types import without_tensor_types
@@ -34,6 +37,7 @@ from tests.huggingface.objects import object_of, tensors_of
 from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, Weights, ollama  # noqa: F401
 from tests.huggingface.test_gguf_base_exports import Imported, command, distance  # noqa: F401
 from tests.huggingface.test_gguf_import import decoded
+from tests.kernels.running import NATIVE
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -77,9 +81,8 @@ def imported(file):
 @pytest.mark.parametrize("name", MODELS)
 def test_llama_cpp_gives_the_logits_of_an_export(name, exported, tmp_path, record_property):
     weights, file = exported(name)
-    if (
-        "moe" in name or "26b" in name
-    ):  # llama.cpp rounds the inputs of an F16 matrix, after which a token can choose another expert.
+    # llama.cpp rounds the inputs of an F16 matrix. A token can then choose another expert, and the delta rule amplifies the error.
+    if name.startswith("qwen") or name == "gemma4-26b":
         run("llama-quantize", file, file := tmp_path / "wide.gguf", "F32", "1")
     record_property("distance", found := weights.distance(file))
     assert found <= 2e-2
@@ -130,6 +133,20 @@ def test_a_quantized_base_and_its_adapter_are_exported(name, exported, command, 
     with torch.no_grad():
         loaded = transformers.AutoModelForCausalLM.from_pretrained("folder", dtype=torch.float32)
         np.testing.assert_allclose(loaded(torch.tensor([tokens.tolist()])).logits[0], before, atol=1e-4)
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.parametrize("name", MODELS)
+def test_the_kernels_serve_a_quantized_file_as_llama_cpp_computes_it(name, exported, tmp_path, record_property):
+    run("llama-quantize", exported(name)[1], file := tmp_path / "small.gguf", "Q4_0", "1")
+    run("llama-quantize", "--allow-requantize", file, wide := tmp_path / "wide.gguf", "F32", "1")
+    tokens, theirs = llama_cpp.tokens_and_logits(wide, PROMPT)
+    definition, objects = imported(file)
+    network = analyse(definition)
+    decoder = Decoder(network, StoredWeights(network, dict(objects)), precision="gguf", backend=Backend(target=NATIVE))
+    ours = decoder.step([(0, position, int(token)) for position, token in enumerate(tokens)])[0]
+    record_property("distance", found := float(np.abs(ours - theirs).max()))
+    assert found <= 2e-2
 
 
 def test_an_adapter_that_llama_cpp_would_ignore_is_refused(exported, tmp_path):
@@ -360,7 +377,9 @@ def test_a_file_of_llama_cpps_converter_has_the_logits_of_transformers(
         pytest.skip("LLAMA_CPP_SOURCES is not set")
     # The converter reads these fields, for which transformers has defaults. For Granite 4.0, it takes the other width.
     defaults = {"num_kv_shared_layers": 0} if name in ("gemma4-12b", "gemma4-26b") else {}
-    defaults |= {"intermediate_size": 128, "mamba_n_groups": 1, "mamba_expand": 2} if name == "granite4.0" else {}
+    if name == "granite4.0":
+        mamba = {"n_groups": 1, "expand": 2, "d_conv": 4, "d_state": 8, "d_head": 32}
+        defaults = {"intermediate_size": 128} | {f"mamba_{key}": value for key, value in mamba.items()}
     theirs = tiny_models.saved(transformers, name, folder := tmp_path / "tiny", **defaults)
     config = json.loads((folder / "config.json").read_text()) | {"architectures": [type(theirs).__name__]}
     (folder / "config.json").write_text(json.dumps(config))
