@@ -107,9 +107,7 @@ def test_an_export_is_imported_with_its_graph_and_weights(name, exported, monkey
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(
-            name, marks=[] if name in ("ministral3", "qwen3.5-moe", "gemma4-e2b") else pytest.mark.trial(long=True)
-        )
+        pytest.param(name, marks=[] if name in ("qwen3.5-moe", "gemma4-e2b") else pytest.mark.trial(long=True))
         for name in MODELS
     ],
 )
