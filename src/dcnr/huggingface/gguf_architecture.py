@@ -12,10 +12,17 @@ from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
 from dcnr.huggingface.families import FAMILIES
 from dcnr.huggingface.family import FULL, SLIDING, Family
 from dcnr.huggingface.fields import THETA, ConfigFields, one_of, positive, refusal
-from dcnr.huggingface.gguf_layout import KEYS, ROPE_FACTORS, has_usual_kv_sources, own_keys, rope_factors, score_size
+from dcnr.huggingface.gguf_layout import (
+    KEYS,
+    ROPE_FACTORS,
+    frequencies,
+    has_usual_kv_sources,
+    own_keys,
+    rope_factors,
+    score_size,
+)
 from dcnr.huggingface.gguf_reader import GgufTensor, Header
 from dcnr.huggingface.wrappers import unsupported_part
-from dcnr.inference import rope as rotary
 from dcnr.model.node_type import LLAMA3_ROTATIONS
 
 _FIXED: Mapping[str, Any] = {
@@ -195,7 +202,7 @@ def _rope_of_factors(tensor: GgufTensor, architecture: str, layer: LayerSpec) ->
         # The first frequency that is scaled says how often it rotates within the original context.
         least, most = LLAMA3_ROTATIONS
         rotations = least + (most - least) * (factor / divisors[first] - 1) / (factor - 1)
-        original = round(rotations / rotary.Rope(head_dim, rope.theta).frequencies()[first])
+        original = round(rotations / frequencies(rope, head_dim)[first])
         rope = replace(rope, kind="llama3", factor=factor, original_len=max(1, original))
     if not np.allclose(rope_factors(rope, head_dim), divisors, rtol=1e-3, atol=0):
         expected = "the divisors of Llama 3.1's RoPE scaling or of proportional RoPE"

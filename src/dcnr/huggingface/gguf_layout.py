@@ -133,12 +133,17 @@ def score_size(architecture: str, spec: DecoderSpec) -> int:
     return spec.dim // spec.heads if large else spec.head_dim
 
 
+def frequencies(rope: Rope, head_dim: int) -> Array:
+    """Returns the rotations per position of each pair of a head, if all of them rotate."""
+    kind = rope.kind or "linear"
+    return rotary.Rope(head_dim, rope.theta, rope.factor, kind, rope.original_len, head_dim // 2).frequencies()
+
+
 def rope_factors(rope: Rope, head_dim: int) -> Array:
     """Returns the tensor :data:`ROPE_FACTORS`: the divisors by which llama.cpp applies the scaling ``llama3`` and proportional RoPE."""
     factors: Array = np.ones(head_dim // 2, np.float32)
     if rope.kind == "llama3":
-        scaled = rotary.Rope(head_dim, rope.theta, rope.factor, rope.kind, rope.original_len).frequencies()
-        factors[:] = rotary.Rope(head_dim, rope.theta).frequencies() / scaled
+        factors[:] = frequencies(Rope(theta=rope.theta), head_dim) / frequencies(rope, head_dim)
     factors[rope.frequencies or head_dim :] = _NO_ROTATION
     return factors
 
