@@ -7,8 +7,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
 from dcnr.model.graph import ConfigValue, Node
 from dcnr.model.node_type import TensorSpec
 from dcnr.model.types import CATALOGUE, find_type, normalise_config
@@ -243,6 +245,7 @@ def test_config_is_canonical():
         ("maxpool2d", (1, 8, 8), {"kernel_size": 3, "padding": 2}, "found [2, 2], expected at most [1, 1], half of a window"),
         ("groupnorm", (4, 8, 8), {"num_channels": 4, "num_groups": 3}, "found 3, expected a divisor of num_channels 4"),
         ("groupnorm", (8, 8, 4), {"num_channels": 4, "num_groups": 2}, "expected [4, ..] (num_channels)"),
+        ("causal_conv", (8,), {"dim": 8, "kernel_size": 4}, "found input [8] float32 at slot 0, expected [T, 8] (dim)"),
         ("batchnorm", (4,), {}, "results depend on the division into microbatches, expected 'groupnorm'"),
         ("BatchNorm2d", (4,), {}, "expected 'groupnorm'"),
         ("liner", (4,), {}, "unknown type: found 'liner', expected 'linear', or the package that has it on every peer"),
@@ -254,6 +257,22 @@ def test_refusals(kind, shape, config, expected):
     (found,) = problems(network(node("n", kind, **config), entry("n", shape, "float32"), *extra))
     assert found.startswith("VNode 'n': ")
     assert expected in found
+
+
+@pytest.mark.parametrize(
+    ("key_heads", "shapes", "expected"),
+    [
+        (3, [(5, 32), (5, 4), (5, 4)], "'num_key_heads': found 3, expected a divisor of num_value_heads 4"),
+        (2, [(5, 25), (5, 4), (5, 4)], "at slot 0, expected [T, 24] (queries, keys and values)"),
+        (2, [(5, 24), (5, 4), (6, 4)], "found input [6, 4] float32 at slot 2, expected [5, 4] (b)"),
+    ],
+)
+def test_refusals_of_gated_delta(key_heads, shapes, expected):
+    graph = Graph("delta")
+    inputs = [graph.input(f"x{slot}", list(shape), "float32") for slot, shape in enumerate(shapes)]
+    with pytest.raises(InvalidNetwork) as raised:
+        graph.gated_delta(*inputs, num_key_heads=key_heads, num_value_heads=4, key_dim=2, value_dim=4)
+    assert expected in str(raised.value)
 
 
 def test_none_stands_for_an_absent_value():
