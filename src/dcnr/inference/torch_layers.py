@@ -20,7 +20,7 @@ from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import ROWS, Kernel, NDArray
 from dcnr.kernels.matrix import Matrix
 from dcnr.model.network import VNodeInfo
-from dcnr.model.node_type import Call
+from dcnr.model.node_type import Call, Tensors
 from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import GROUP, PANEL
 
@@ -45,6 +45,22 @@ def by_training_kernel(
                 y[row] = (result.float() if result.is_floating_point() else result)[0, 0].numpy()
 
     return run
+
+
+def recurrence(
+    compiler: Compiler, info: VNodeInfo, step: Callable[..., Tensors], state: NDArray, inputs: Sequence[NDArray], y: NDArray
+) -> None:  # fmt: skip
+    """Computes a VNode with state per sequence. ``step(library, settings, state, *inputs, *weights)`` returns its output and next state."""
+    weights = [torch.tensor(compiler.weights.read(info, spec.name)) for spec in info.parameters]
+
+    @torch.inference_mode()
+    def run(count: int) -> None:
+        for row, slot in enumerate(compiler.locations[:count, 0]):
+            tensors = (torch.tensor(x) for x in (state[None, slot], *(x[None, None, row] for x in inputs)))
+            output, after = step(LIBRARY, info.settings, *tensors, *weights)
+            y[row], state[slot] = output[0, 0].numpy(), after[0].numpy()
+
+    compiler.operations.append(run)
 
 
 def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[int], None]:

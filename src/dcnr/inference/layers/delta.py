@@ -13,7 +13,7 @@ from dcnr.kernels import delta, rowwise, rowwise_backward
 from dcnr.kernels.binding import NDArray, aligned, blocks
 from dcnr.kernels.language import LANES
 from dcnr.model.builder import Graph, Symbol
-from dcnr.model.catalogue.recurrent import GATES, L2_EPS, DeltaSizes
+from dcnr.model.catalogue.recurrent import GATES, L2_EPS, DeltaSizes, conv_chunk, delta_chunk
 from dcnr.model.kv_cache_support import state_of
 from dcnr.model.network import VNodeInfo
 
@@ -29,9 +29,10 @@ def _causal_conv(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
     state, weight = _state(compiler, info), compiler.weights.read(info, "weight")
     assert weight is not None
     if compiler.backend.target is None:
-        from dcnr.inference.layers import delta_torch
+        from dcnr.inference import torch_layers
 
-        delta_torch.causal_conv(compiler, info.settings, state, weight, inputs, y)
+        recent = state.reshape(len(state), weight.shape[1], -1)[..., : len(weight)]
+        torch_layers.recurrence(compiler, info, conv_chunk, recent, inputs, y)
         return None
     taps = aligned(state.shape[1:], np.float32)
     taps[:] = np.pad(weight, ((0, -len(weight) % LANES), (0, 0))).reshape(len(taps), LANES, -1).swapaxes(1, 2)
@@ -54,13 +55,13 @@ def _causal_conv(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
 
 def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward | None:
     sizes, state, (qkv, a, b), tokens = DeltaSizes.of(info.settings), _state(compiler, info), inputs, len(y)
-    weights: dict[str, Any] = {name: compiler.weights.read(info, name) for name in ("a_log", "dt_bias")}
-    if compiler.backend.target is None:
-        from dcnr.inference.layers import delta_torch
-
-        delta_torch.gated_delta(compiler, sizes, state, weights, inputs, y)
-        return None
     key_heads, heads, key_dim, value_dim = sizes
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
+
+        matrices = state.reshape(len(state), heads, key_dim, -1)[..., :value_dim]
+        torch_layers.recurrence(compiler, info, delta_chunk, matrices, inputs, y)
+        return None
 
     def split(wide: NDArray) -> tuple[NDArray, NDArray]:
         qk, v = np.split(wide, [2 * key_heads * key_dim], axis=1)
@@ -73,6 +74,7 @@ def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
     compiler.call(rowwise.norm, **norm, bias=np.full_like(gain, delta.KEY_BIAS), y=normalized)
     gates = compiler.saved("gates", tokens, GATES, heads)
     common = {"q": normalized[:, :key_heads], "k": normalized[:, key_heads:], "gates": gates}
+    weights: dict[str, Any] = {name: compiler.weights.read(info, name) for name in ("a_log", "dt_bias")}
     compiler.call(delta.gate, **common, a=a, b=b, **weights)
     common["locations"] = compiler.locations
     u = compiler.saved("updates", *y.shape) if compiler.kv_cache is None else y

@@ -71,16 +71,19 @@ def _state(*heads: int, rows: int, columns: int) -> tuple[StateSpec, ...]:
 # --- causal_conv -------------------------------------------------------------------------------------------
 
 
-def convolve(lib: Library, settings: Settings, x: Tensor, weight: Tensor) -> Tensor:
-    """Computes ``causal_conv`` of [rows, T, dim], with zeros before the first token."""
-    length, taps = x.shape[1], _widened(lib, weight).T.contiguous()
-    padded = lib.functional.pad(_widened(lib, x), (0, 0, len(taps) - 1, 0))
-    y = sum(padded[:, first : first + length] * tap for first, tap in enumerate(taps))
-    return (lib.functional.silu(y) if settings["activation"] == "silu" else y).to(x.dtype)
+def conv_chunk(lib: Library, settings: Settings, recent: Tensor, x: Tensor, weight: Tensor) -> Tensors:
+    """Returns the outputs of ``causal_conv`` for some tokens, and the ``recent`` inputs [rows, kernel_size, dim] after them."""
+    length, joined = x.shape[1], _widened(lib, lib.torch.cat([recent, x], 1))
+    taps = _widened(lib, weight).T.contiguous()
+    y = sum(joined[:, first : first + length] * tap for first, tap in enumerate(taps, 1))
+    return (lib.functional.silu(y) if settings["activation"] == "silu" else y).to(x.dtype), joined[:, length:]
 
 
 def _conv(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    return lib.recomputed(lambda x, weight: (convolve(lib, call.settings, x, weight),), inputs[0], weights["weight"])
+    def whole(x: Tensor, weight: Tensor) -> Tensors:
+        return conv_chunk(lib, call.settings, x.new_zeros(len(x), *weight.T.shape), x, weight)[:1]
+
+    return lib.recomputed(whole, inputs[0], weights["weight"])
 
 
 def _conv_shape(settings: Settings, inputs: Inputs) -> Inputs:
@@ -119,13 +122,13 @@ class DeltaSizes(NamedTuple):
 
 
 def delta_chunk(
-    lib: Library, sizes: DeltaSizes, state: Tensor, qkv: Tensor, a: Tensor, b: Tensor, a_log: Tensor, dt_bias: Tensor
+    lib: Library, settings: Settings, state: Tensor, qkv: Tensor, a: Tensor, b: Tensor, a_log: Tensor, dt_bias: Tensor
 ) -> Tensors:
     """Returns the outputs of ``gated_delta`` for a few tokens, and the ``state`` [rows, value heads, key_dim, value_dim] after them.
 
     This is the chunked form (Yang et al., 2025): the tokens' updates of the state solve one triangular system.
     """
-    torch, (rows, length, _) = lib.torch, qkv.shape
+    torch, sizes, (rows, length, _) = lib.torch, DeltaSizes.of(settings), qkv.shape
     q, k, v = _widened(lib, qkv).split(sizes.widths, -1)
     q, k = (x.reshape(rows, length, -1, sizes.key_dim).transpose(1, 2) for x in (q, k))
     q, k = (x / (x.square().sum(-1, keepdim=True) + L2_EPS).sqrt() for x in (q, k))
@@ -159,10 +162,10 @@ def _unit_lower_inverse(lib: Library, lower: Tensor) -> Tensor:
 
 
 def _delta(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    sizes, outputs = DeltaSizes.of(call.settings), []
+    sizes, step, outputs = DeltaSizes.of(call.settings), partial(delta_chunk, lib, call.settings), []
     state = _widened(lib, inputs[0].new_zeros(len(inputs[0]), sizes.value_heads, sizes.key_dim, sizes.value_dim))
     for chunk in zip(*(x.split(_CHUNK, 1) for x in inputs), strict=True):
-        y, state = lib.recomputed(partial(delta_chunk, lib, sizes), state, *chunk, weights["a_log"], weights["dt_bias"])
+        y, state = lib.recomputed(step, state, *chunk, weights["a_log"], weights["dt_bias"])
         outputs.append(y)
     return (lib.torch.cat(outputs, 1),)
 
