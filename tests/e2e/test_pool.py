@@ -41,7 +41,7 @@ pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(1800 if "POOL_GG
 
 GIVEN = os.environ.get("POOL_GGUF")
 THREADS, PORT, STAGES = 2 if GIVEN else 1, 50050, 3
-ROUNDS = {0.0: 3, 0.001: 5, 0.02: 3} if GIVEN else {0.001: 1, 0.02: 1}
+ROUNDS = {0.0005: 5, 0.001: 5, 0.02: 3} if GIVEN else {0.001: 1, 0.02: 1}
 """Number of answers of each network, by the one-way delay between machines in seconds."""
 TOKENS = 48
 BESIDE_SERVING, BESIDE_TRAINING = LIMITS.pnode_overhead_bytes, 550 << 20
@@ -234,7 +234,7 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
         report("one PNode has loaded the model")
 
         for delay_s, rounds in ROUNDS.items():
-            with internet.delayed(delay_s) if delay_s else ExitStack():
+            with internet.delayed(delay_s):
                 round_trip_s = pool.pnodes[0].machine.call(client.round_trip_s, pool.pnodes[1].machine.host.ipv4, 50051)
                 assert round_trip_s >= 2 * delay_s
                 pairs = [
