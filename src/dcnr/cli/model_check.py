@@ -21,13 +21,8 @@ _PARTS = ("tokenizer", "chat_template", "float32", "int8")
 
 
 def check(
-    source: Annotated[
-        str,
-        typer.Argument(metavar="NAME|DIR", help="A model of the Hugging Face Hub, or a folder with one. No GGUF file."),
-    ],
-    tokens: Annotated[
-        int, typer.Option(min=2, help="Length of the test text. Exceed a sliding window to check it too.")
-    ] = 256,
+    source: Annotated[str, typer.Argument(metavar="NAME|DIR", help="A model of the hub, or a folder. No GGUF file.")],
+    tokens: Annotated[int, typer.Option(min=2, help="Length of the text. Exceed a sliding window to check it.")] = 256,
     revision: RevisionOption = "",
     yes: YesOption = False,
     json: JsonOption = False,
@@ -49,30 +44,25 @@ def check(
     try:
         from dcnr.verification.model_check.comparison import compare
     except ImportError as error:
-        raise Unavailable(
-            f"the check needs torch and transformers ({error.msg}): {INSTALL_TORCH if error.name == 'torch' else _INSTALL}"
-        ) from error
-    folder = _folder(source, revision, yes)
-    model, backend = read_pretrained(folder, context=tokens), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
+        install = INSTALL_TORCH if error.name == "torch" else _INSTALL
+        raise Unavailable(f"the check needs torch and transformers ({error.msg}): {install}") from error
+    folder, backend = _folder(source, revision, yes), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
+    model = read_pretrained(folder, context_most=tokens)
     try:
         with progress_bar(in_bytes=False) as progress:
-            results = compare(folder, model, tokens, backend, progress or (lambda *_: None))
-    except (ValueError, KeyError, ImportError) as error:
-        raise Unavailable(
-            f"transformers {version('transformers')} cannot run this model: {error}. Try {_INSTALL}"
-        ) from error
+            results = compare(folder, model, backend, progress or (lambda *_: None))
+    except (ValueError, KeyError, TypeError, AttributeError) as error:  # Usually, transformers is older than the model.
+        raise Unavailable(f"the check cannot run with this transformers: {error}. Try {_INSTALL}") from error
     facts = {
         "model": model.origin.get("hub", "a local folder"),
         "revision": model.origin.get("revision", "not known"),
         "family": read_json(file_in(folder, CONFIG))["model_type"],
         "parameters": model.parameters,
         "ignored_fields": ", ".join(model.ignored) or "none",
-        "tokens": tokens,
+        "tokens": results["tokens"],
         "versions": ", ".join(f"{name} {version(name)}" for name in ("dcnr", "transformers", "torch", "tokenizers")),
         "system": f"{platform.system()}, Python {platform.python_version()}",
-        "cpu": ", ".join(
-            value for key, value in cpu().items() if key in ("architecture", "model name", "instructions")
-        ),
+        "cpu": ", ".join(filter(None, map(cpu().get, ("architecture", "model name", "instructions")))),
         "kernels": results["kernels"],
     }
     failed = [part for part in _PARTS if results[part] and not results[part]["passed"]]
@@ -95,9 +85,7 @@ def _folder(source: str, revision: str, yes: bool) -> Path:
     found = resolved(locate(source, revision))
     if isinstance(found, GgufSource) or is_adapter(found):
         kind = "a GGUF model" if isinstance(found, GgufSource) else "a LoRA adapter"
-        raise UsageError(
-            f"{source} is {kind}, which cannot be checked: name the safetensors model that it was made from"
-        )
+        raise UsageError(f"{source} is {kind}, which cannot be checked: name the safetensors model it was made from")
     if isinstance(found, Path):
         return found
     read_definition(hub.describe(found))  # What is not supported need not be downloaded.
@@ -110,12 +98,10 @@ def _folder(source: str, revision: str, yes: bool) -> Path:
 def _summary(result: Mapping[str, Any] | None) -> str:
     if result is None:
         return "the model has none"
+    if different := result.get("different"):
+        return f"DIFFERENT for the samples {different}"
     if "samples" in result:
-        return (
-            f"DIFFERENT for the samples {result['different']}"
-            if result["different"]
-            else f"equal for {result['samples']} samples"
-        )
+        return f"equal for {result['samples']} samples"
     errors, first = result["relative_errors"], result["first_deviation"]
     return (
         (f"DEVIATES first at {first} by {errors[first]:.2g}" if first else f"within {max(errors.values()):.2g}")

@@ -23,6 +23,7 @@ from dcnr.inference.special_tokens import named_tokens
 from dcnr.model.analysis import analyse
 from dcnr.verification.model_check import in_dcnr, in_transformers
 
+Progress = Callable[[str, int, int], None]
 _COMPARED = 256
 """Number of evenly spaced positions whose hidden states and logits are kept."""
 _TOLERANCES = {"float32": (1e-3, 0.9), "int8": (0.25, 0.5)}
@@ -46,51 +47,40 @@ _CHATS: tuple[dict[str, Any], ...] = (
 )
 
 
-def compare(
-    folder: Path, model: Folder, length: int, backend: Backend, progress: Callable[[str, int, int], None]
-) -> dict[str, Any]:
+def compare(folder: Path, model: Folder, backend: Backend, progress: Progress) -> dict[str, Any]:
     """Returns the results for ``tokenizer``, ``chat_template``, ``float32`` and ``int8``, each with the key ``passed``, or ``None`` if the
-    model has no such part. ``length``: the number of tokens that the model computes."""
+    model has no such part. The text fills the model's context."""
     transformers.logging.set_verbosity_error()
     network, results = analyse(model.definition), dict.fromkeys(("tokenizer", "chat_template"))
-    vocabulary = network.vnodes[network.results[0].node_id].outputs[0].shape[-1]
+    length, vocabulary = network.vnodes[network.results[0].node_id].outputs[0].shape
     tokens = [position * 7919 % vocabulary for position in range(length)]
     if model.tokenizer:
         tokenizer = load_tokenizer(model.tokenizer)
-        results |= _compare_texts(
-            model, tokenizer, transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-        )
+        theirs = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        results |= _compare_texts(model, tokenizer, theirs)
         tokens = (tokenizer.encode_prompt(_PROSE, begins=True) * length)[:length]
     kept = torch.linspace(0, length - 1, min(length, _COMPARED)).round().long()
     expected = in_transformers.hidden_states(folder, tokens, kept, partial(progress, "transformers"))
     backend = backend_for(network, backend)
-    for name, compute in (
-        ("float32", partial(in_dcnr.in_torch, network)),
-        ("int8", partial(in_dcnr.on_kernels, network, backend)),
-    ):
+    for path, compute in (("float32", in_dcnr.in_torch), ("int8", partial(in_dcnr.on_kernels, backend))):
         states = in_dcnr.hidden_states(network, model, tokens, kept, compute)
-        results[name] = _deviation(states, expected, *_TOLERANCES[name], partial(progress, name))
-    return results | {"kernels": backend.target.cpu if backend.target else f"none, but torch: {backend.fallback}"}
+        results[path] = _deviation(path, states, expected, progress)
+    kernels = backend.target.cpu if backend.target else f"none, but torch: {backend.fallback}"
+    return results | {"tokens": length, "kernels": kernels}
 
 
-def _deviation(
-    states: Iterable[Tensor],
-    expected: Sequence[Tensor],
-    tolerance: float,
-    share: float,
-    progress: Callable[[int, int], None],
-) -> dict[str, Any]:
+def _deviation(path: str, states: Iterable[Tensor], expected: Sequence[Tensor], progress: Progress) -> dict[str, Any]:
+    tolerance, share = _TOLERANCES[path]
     errors: dict[str, float] = {}
     names = ("embedding", *(f"block {number}" for number in range(len(expected) - 2)), "logits")
     for name, ours, theirs in zip(names, states, expected, strict=True):
         # Standard deviations, because a constant that is added to all logits means nothing.
         relative = (ours - theirs).std(-1) / theirs.std(-1).clamp(min=1e-30)
         errors[name] = relative.nan_to_num(1e30).quantile(share).item()
-        progress(len(errors), len(expected))
+        progress(path, len(errors), len(expected))
     first = next((name for name, error in errors.items() if error > tolerance), None)
-    divergences = [
-        (q.softmax(0) * (q.log_softmax(0) - p.log_softmax(0))).sum() for p, q in zip(ours, theirs, strict=True)
-    ]
+    logprobs = ((p.log_softmax(0), q.log_softmax(0)) for p, q in zip(ours, theirs, strict=True))
+    divergences = [q.exp() @ (q - p) for p, q in logprobs]
     return {
         "passed": first is None,
         "first_deviation": first,
@@ -117,19 +107,12 @@ def _compare_texts(model: Folder, ours: Tokenizer, theirs: Any) -> dict[str, Any
 
     prompts = [their_prompt(**chat) for chat in _CHATS] if theirs.chat_template else []
     texts = (*_TEXTS, *filter(None, prompts))
-    results = {
-        "tokenizer": _agreement([ours.encode_prompt(text, begins=True) == theirs.encode(text) for text in texts])
-    }
-    if prompts:
-        results["chat_template"] = _agreement(
-            [a == b for a, b in zip(asyncio.run(our_prompts()), prompts, strict=True)]
-        )
-    return results
-
-
-def _agreement(equal: Sequence[bool]) -> dict[str, Any]:
     return {
-        "passed": all(equal),
-        "samples": len(equal),
-        "different": [at for at, same in enumerate(equal, 1) if not same],
+        "tokenizer": _agreement(ours.encode_prompts(texts, begins=True), [theirs.encode(text) for text in texts]),
+        "chat_template": _agreement(asyncio.run(our_prompts()), prompts) if prompts else None,
     }
+
+
+def _agreement(ours: Sequence[Any], theirs: Sequence[Any]) -> dict[str, Any]:
+    different = [number for number, (one, other) in enumerate(zip(ours, theirs, strict=True), 1) if one != other]
+    return {"passed": not different, "samples": len(ours), "different": different}

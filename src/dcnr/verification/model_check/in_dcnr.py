@@ -19,8 +19,10 @@ from dcnr.model.node_type import Call
 from dcnr.model.types import CATALOGUE
 from dcnr.verification.model_check.lazy_weights import LazyWeight, as_tensor
 
-Compute = Callable[[VNodeInfo, Mapping[str, Array], Mapping[Value | None, Tensor]], Mapping[Value, Tensor]]
-"""Computes a VNode's outputs from its parameters and the activations so far, of which ``None`` are the tokens."""
+Values = dict[Value | None, Tensor]
+"""Activations by VNode and output slot. ``None`` stands for the tokens."""
+Compute = Callable[[Network, VNodeInfo, Mapping[str, Array], Values], Values]
+"""Computes a VNode's outputs from its parameters and the activations so far."""
 
 
 def hidden_states(
@@ -29,14 +31,14 @@ def hidden_states(
     """Yields the input of each block, the output of the last one, and the logits, at the positions ``kept``."""
     infos = served_vnodes(network, None)
     readers = Counter(source for info in infos for source in _sources(network, info))
-    values: dict[Value | None, Tensor] = {None: torch.tensor(tokens)}
+    values: Values = {None: torch.tensor(tokens)}
     for info in infos:
         sources = _sources(network, info)
         if info.node.id == "final_norm" or info.node.id.endswith("_attention_norm"):
             yield values[sources[0]][kept]
         if info.node.id == "final_norm":  # Logits of all positions could take gigabytes.
             values = {value: tensor[kept] for value, tensor in values.items()}
-        values.update(compute(info, model.parameters_of(info.tied_to or info.node.id), values).items())
+        values |= compute(network, info, model.parameters_of(info.tied_to or info.node.id), values)
         readers.subtract(sources)
         values = {value: tensor for value, tensor in values.items() if readers[value] or info is infos[-1] or not value}
     yield values[infos[-1].node.id, 0]
@@ -48,29 +50,20 @@ def _sources(network: Network, info: VNodeInfo) -> list[Value | None]:
 
 
 @torch.no_grad()
-def in_torch(
-    network: Network, info: VNodeInfo, parameters: Mapping[str, Array], values: Mapping[Value | None, Tensor]
-) -> Mapping[Value, Tensor]:
+def in_torch(network: Network, info: VNodeInfo, parameters: Mapping[str, Array], values: Values) -> Values:
     """A :data:`Compute` with the arithmetic that trains the model."""
     weights = {name: LazyWeight(as_tensor(array)) for name, array in parameters.items()}
     inputs = tuple(values[source][None] for source in _sources(network, info))
-    outputs = CATALOGUE[info.node.type].kernel(
-        LIBRARY, inputs, weights, Call(vnode=info.node.id, settings=info.settings)
-    )
-    return {(info.node.id, slot): output[0] for slot, output in enumerate(outputs)}
+    kind, call = CATALOGUE[info.node.type], Call(vnode=info.node.id, settings=info.settings)
+    return {(info.node.id, slot): output[0] for slot, output in enumerate(kind.kernel(LIBRARY, inputs, weights, call))}
 
 
 def on_kernels(
-    network: Network,
-    backend: Backend,
-    info: VNodeInfo,
-    parameters: Mapping[str, Array],
-    values: Mapping[Value | None, Tensor],
-) -> Mapping[Value, Tensor]:
+    backend: Backend, network: Network, info: VNodeInfo, parameters: Mapping[str, Array], values: Values
+) -> Values:
     """A :data:`Compute` in the default weight format. The VNode is a pipeline stage, which gives the bits of the whole model."""
-    weights = {
-        f"{info.tied_to or info.node.id}.{name}": Typed("", array.shape, array) for name, array in parameters.items()
-    }
+    holder = info.tied_to or info.node.id
+    weights = {f"{holder}.{name}": Typed("", array.shape, array) for name, array in parameters.items()}
     rows = [(0, position, token) for position, token in enumerate(values[None].tolist())]
     decoder = Decoder(network, weights, vnodes=[info.node.id], backend=backend, slots=1, kv_tokens=2 * len(rows) + 128)
     outputs = decoder.step(rows, entering=[values[value].numpy() for value in decoder.entering])
