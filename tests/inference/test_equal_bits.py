@@ -43,8 +43,8 @@ CONFIGS = {
     "gemma3_text": SIZES | WINDOWS,
     "starcoder2": SIZES | {"hidden_act": "gelu"},
 }
-IN_CI = ("qwen3.5-moe", "gemma4-e2b", "gemma4-26b")
-"""The models of ``TINY`` that together run every kernel of the newer families. The others are long trials."""
+IN_CI = ("qwen3.5-moe", "gemma4-e2b")
+"""The models of ``TINY`` that together use every further kernel family. The others are long trials."""
 TEMPLATES = ("gpt", "llama", "published")
 KNOWN_ANSWERS = {"int8": "f4a903751bc3", "fp16": "c1d4f8ee5d71", "float32": "4eab95d3a70f", "gguf": "120057b2d13c"}
 """The released serving classes. They are in fingerprints and stored evidence, and must never change."""

@@ -22,15 +22,17 @@ from tests.huggingface.test_adapters import BY_FAMILY, a_base
 from tests.huggingface.test_gguf_families import MODELS, tiny
 from tests.huggingface.test_transformers import CASES, CONTEXT, SIZES, _offline, make  # noqa: F401
 from tests.huggingface.tiny_models import TINY, VOCAB, saved
-from tests.inference.test_equal_bits import IN_CI
 from tests.qlora.microbatches import Pipeline, dequantized, examples, random_weights
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 
-NEWER = [pytest.param(name, marks=() if name in IN_CI else pytest.mark.trial(long=True)) for name in TINY]
 LENGTH = 70
 """More than the sliding windows of the newer families, and than one chunk of the delta rule."""
+
+
+def models(names, *in_ci):
+    return [pytest.param(name, marks=() if name in in_ci else pytest.mark.trial(long=True)) for name in names]
 
 
 @pytest.fixture
@@ -43,14 +45,14 @@ def test_gradients_are_within_one_percent(case, make, compare):  # noqa: F811
     compare(read_pretrained(make(*CASES[case])[1], context=CONTEXT), SIZES["vocab_size"])
 
 
-@pytest.mark.parametrize("name", NEWER)
+@pytest.mark.parametrize("name", models(TINY, "gemma4-26b"))
 def test_gradients_of_the_newer_families_are_within_one_percent(name, compare, transformers, tmp_path, record_property):  # noqa: F811
     saved(transformers, name, tmp_path / "base")
     # With some batches, two router logits are within 1e-4. The int16 activations then choose the other expert, which peft does not.
     record_property("error", compare(read_pretrained(tmp_path / "base", context=LENGTH), VOCAB, seed=5))
 
 
-@pytest.mark.parametrize("name", [each for each in NEWER if each.values[0] in MODELS])
+@pytest.mark.parametrize("name", models(MODELS, "qwen3.5-moe", "gemma4-e2b"))
 def test_gradients_on_a_gguf_file_are_within_one_percent(name, compare, tmp_path, record_property):
     run("llama-quantize", tiny(name).save(tmp_path), tmp_path / "base.gguf", "Q4_0", "1")
     read = dcnr.pretrained(tmp_path / "base.gguf", context=LENGTH)
