@@ -31,6 +31,7 @@ PURE = (
     "orchestrator",
     "pnode",
     "inference.scheduler",
+    "inference.snapshots",
     "inference.validation",
     "inference.detokenizer",
     "inference.sampling_defaults",
