@@ -246,8 +246,8 @@ class Gemma4(Family):
     def _with_heads(self, fields: ConfigFields, number: int, kind: str, plain: LayerSpec) -> LayerSpec:
         """Returns ``plain`` with the size and the KV heads of one block. Newer files list them by block, older ones by kind."""
         sizes = {"head_dim": plain.head_dim, "num_key_value_heads": plain.kv_heads}
-        given, own = fields.value("per_layer_config"), {}
-        if given is not None:
+        own: dict[str, Any] = {}
+        if (given := fields.value("per_layer_config")) is not None:
             valid = isinstance(given, Mapping) and all(
                 str(key).isdecimal() and isinstance(one, Mapping) and one.keys() <= sizes.keys()
                 for key, one in given.items()

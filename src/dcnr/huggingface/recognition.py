@@ -41,7 +41,8 @@ def described(network: Network) -> DecoderSpec:
         return network.vnodes[digests.sources(info.node.id)[0] or info.node.id]
 
     def factor(info: VNodeInfo) -> float:
-        return number(info.settings, "factor") if info.node.type == "scale" and not info.parameters else 1.0
+        constant = info.node.type == "scale" and not info.parameters
+        return (constant and number(info.settings, "factor")) or 1.0  # No config has the factor 0.
 
     digests, scales = _NodeDigests(network), every("scale")
     embedder, attention = first("embedder", "embedder"), first("attention", "attention")

@@ -22,7 +22,7 @@ DEFAULT_TOKENS: Mapping[str, Mapping[str, str]] = {
 FORCED: Mapping[str, str] = {
     "qwen2": QWEN2,
     **dict.fromkeys(("qwen3_5", "qwen3_5_moe", "qwen3_5_moe_text"), QWEN3_5),
-    **dict.fromkeys(("mistral", "ministral", "mistral3", "ministral3", "granite"), ""),
+    **dict.fromkeys(("mistral", "ministral", "mistral3", "ministral3", "granite", "granitemoehybrid"), ""),
 }
 """Tokenizer class that ``AutoTokenizer`` uses for these model types whatever ``tokenizer_class`` says; '' = plain ``tokenizer.json``."""
 _USUAL = {
