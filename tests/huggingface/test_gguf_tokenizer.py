@@ -171,7 +171,8 @@ def test_a_pattern_that_keeps_its_matches_as_granites_does_is_exported(tmp_path)
 
 
 @pytest.mark.parametrize(
-    "model_type", ["qwen3_5", "qwen3_5_text", "qwen3_5_moe_text", "qwen3_moe", "granite", "granitemoehybrid", "mistral3", "smollm3"]
+    "model_type",
+    ["qwen3_5", "qwen3_5_text", "qwen3_5_moe_text", "qwen3_moe", "granite", "granitemoehybrid", "mistral3", "smollm3"],
 )
 def test_the_tokenizer_class_of_a_family_is_that_of_transformers(model_type, transformers, tmp_path):
     (tmp_path / "tokenizer.json").write_bytes(read_text(byte_level(), VOCAB).tokenizer)

@@ -202,6 +202,8 @@ class Family(Layout):
     def write(self, decoder: DecoderSpec) -> dict[str, Any]:
         """Returns this family's closest config for ``decoder``. It is exact if :meth:`read` turns it into an equal description."""
         values = self._written(decoder)
+        if "rope_parameters" in values:  # It replaces the two older fields.
+            values = {name: value for name, value in values.items() if name not in ("rope_theta", "rope_scaling")}
         return {self.names.get(name, name): values[name] for name in values if name in {*REQUIRED, *self.defaults}}
 
     def is_typical(self, decoder: DecoderSpec) -> bool:

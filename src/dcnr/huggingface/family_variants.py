@@ -45,6 +45,16 @@ def _rotated_share(name: str, value: Any, head_dim: int) -> float:
     return share
 
 
+def _written_rope(layer: LayerSpec, head_dim: int) -> dict[str, Any]:
+    """Returns a block's ``rope_parameters``. ``head_dim``: the number by whose square root the family divides attention scores."""
+    if (rope := layer.rope) is None:
+        return {}
+    values = {"rope_type": "default", **(write_rope(rope, layer.scale, head_dim) or {}), "rope_theta": rope.theta}
+    if rope.frequencies:
+        return values | {"rope_type": "proportional", "partial_rotary_factor": 2 * rope.frequencies / layer.head_dim}
+    return values | ({"partial_rotary_factor": rope.dim / layer.head_dim} if rope.dim else {})
+
+
 class Granite(Family):
     """Llama with constant factors for the embedding, the attention scores, the residual branches and the logits."""
 
@@ -121,15 +131,10 @@ class Ministral3(Family):
 
     def _written(self, decoder: DecoderSpec) -> dict[str, Any]:
         values, rope = super()._written(decoder), decoder.layers[0].rope
-        if rope is None:
-            return values
         # `transformers` needs both values of the queries' factor, and expects YaRN's factor to be the ratio of the two lengths.
-        own = {"rope_type": "default", "original_max_position_embeddings": decoder.positions}
-        own |= (values.pop("rope_scaling") or {}) | {
-            "rope_theta": values.pop("rope_theta"),
-            "llama_4_scaling_beta": 0.0,
-        }
-        if self.is_typical(decoder) and decoder.positions == rope.original_len:
+        own = {"original_max_position_embeddings": decoder.positions, "llama_4_scaling_beta": 0.0}
+        own |= _written_rope(decoder.layers[0], decoder.head_dim)
+        if rope is not None and self.is_typical(decoder) and decoder.positions == rope.original_len:
             values["max_position_embeddings"] = round(rope.factor * rope.original_len)
             own |= {"llama_4_scaling_beta": 0.1, "mscale": 1.0, "mscale_all_dim": 1.0}
             del own["attention_factor"]
@@ -198,11 +203,8 @@ class Qwen35(Family):
         values["layer_types"] = [_LINEAR if layer.delta else FULL for layer in decoder.layers]
         if delta := next((layer.delta for layer in decoder.layers if layer.delta), None):
             values |= {field: getattr(delta, key) for key, field in self._DELTA.items()}
-        if (rope := decoder.layers[0].rope) is not None:
-            share = (rope.dim or decoder.head_dim) / decoder.head_dim
-            own = {"rope_type": "default", **(values.pop("rope_scaling") or {}), "rope_theta": values.pop("rope_theta")}
-            values |= {"rope_parameters": own | {"partial_rotary_factor": share}, "partial_rotary_factor": share}
-        return values
+        own = {"partial_rotary_factor": 1.0} | _written_rope(decoder.layers[0], decoder.head_dim)
+        return values | {"rope_parameters": own}
 
 
 class Gemma4(Family):
@@ -288,18 +290,10 @@ class Gemma4(Family):
             "attention_k_eq_v": any(layer.values_from_keys for layer in decoder.layers),
             "layer_types": [SLIDING if slides else FULL for slides in sliding],
             "sliding_window": local.window or decoder.positions,
-            "rope_parameters": {SLIDING: self._written_rope(local), FULL: self._written_rope(full)},
+            "rope_parameters": {SLIDING: _written_rope(local, 1), FULL: _written_rope(full, 1)},
             "num_kv_shared_layers": sum(layer.kv_source is not None for layer in decoder.layers),
             "use_double_wide_mlp": full.hidden != decoder.hidden,
             "hidden_size_per_layer_input": decoder.per_layer_dim,
             "vocab_size_per_layer_input": decoder.vocab,
             "final_logit_softcapping": decoder.softcap or None,
         }
-
-    def _written_rope(self, layer: LayerSpec) -> dict[str, Any] | None:
-        if layer.rope is None:
-            return None
-        own = {"rope_type": "default", **(write_rope(layer.rope, layer.scale, 1) or {}), "rope_theta": layer.rope.theta}
-        if layer.rope.frequencies:
-            own |= {"rope_type": "proportional", "partial_rotary_factor": 2 * layer.rope.frequencies / layer.head_dim}
-        return own
