@@ -98,15 +98,16 @@ class BatchedBenchEngine:
 
     def _run(self, length: int, count: int, steps: int) -> Mapping[str, float]:
         sizes = "-npp", length, "-npl", count, "-ntg", steps, "-c", count * kv_capacity(length + steps + 1)
-        try:
-            done = subprocess.run([*map(str, (*self._command, *sizes))], capture_output=True, check=False)
-        except OSError as error:
-            raise ComputeError(f"{self._command[0]} cannot be run: {error.strerror}") from error
-        if done.returncode or (line := re.search(rb'{.*"t_pp".*}', done.stdout + done.stderr)) is None:
-            raise ComputeError(
-                f"{self._command[0]} has printed no times: {done.stderr[-500:].decode(errors='replace')}"
-            )
-        return dict(json.loads(line[0]))
+        for _ in range(10):  # Recent builds print from a thread, for which they do not wait when they exit.
+            try:
+                done = subprocess.run([*map(str, (*self._command, *sizes))], capture_output=True, check=False)
+            except OSError as error:
+                raise ComputeError(f"{self._command[0]} cannot be run: {error.strerror}") from error
+            if done.returncode:
+                break
+            if line := re.search(rb'{.*"t_pp".*}', done.stdout + done.stderr):
+                return dict(json.loads(line[0]))
+        raise ComputeError(f"{self._command[0]} has printed no times: {done.stderr[-500:].decode(errors='replace')}")
 
     def prefill(self, text: list[int]) -> float:
         return self._run(len(text), 1, 1)["t_pp"]
