@@ -69,7 +69,7 @@ def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
 
     (qk, v), normalized = split(qkv), compiler.saved("normalized", tokens, 2 * key_heads, key_dim)
     # The L2 norm is RMSNorm with other constants.
-    gain = np.repeat(np.float32([1 / key_dim, 1 / math.sqrt(key_dim)]), key_heads * key_dim).reshape(-1, key_dim)
+    gain = np.repeat([1 / key_dim, 1 / math.sqrt(key_dim)], qk[0].size // 2).astype(np.float32).reshape(-1, key_dim)
     norm: dict[str, Any] = {"x": qk, "gain": gain, "eps": L2_EPS / key_dim, "centered": False}
     compiler.call(rowwise.norm, **norm, bias=np.full_like(gain, delta.KEY_BIAS), y=normalized)
     gates = compiler.saved("gates", tokens, GATES, heads)
@@ -99,7 +99,7 @@ def _test_layers(graph: Graph, x: Symbol) -> Symbol:
     qkv = graph.causal_conv(graph.linear(x, out_dim=2 * 2 * 35 + 4 * 37), kernel_size=4, activation="silu")
     a, b = (graph.linear(x, out_dim=4) for _ in range(2))
     heads = graph.gated_delta(qkv, a, b, num_key_heads=2, num_value_heads=4, key_dim=35, value_dim=37)
-    return graph.causal_conv(graph.reshape(heads, target_shape=[-1, 4 * 37]), kernel_size=2)
+    return graph.causal_conv(graph.reshape(heads, target_shape=(-1, 4 * 37)), kernel_size=2)
 
 
 _LAYERS: Final = {"causal_conv": _causal_conv, "gated_delta": _gated_delta}

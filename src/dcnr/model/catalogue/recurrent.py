@@ -75,7 +75,7 @@ def conv_chunk(lib: Library, settings: Settings, recent: Tensor, x: Tensor, weig
     """Returns the outputs of ``causal_conv`` for some tokens, and the ``recent`` inputs [rows, kernel_size, dim] after them."""
     length, joined = x.shape[1], _widened(lib, lib.torch.cat([recent, x], 1))
     taps = _widened(lib, weight).T.contiguous()
-    y = sum(joined[:, first : first + length] * tap for first, tap in enumerate(taps, 1))
+    y: Tensor = sum(joined[:, first : first + length] * tap for first, tap in enumerate(taps, 1))
     return (lib.functional.silu(y) if settings["activation"] == "silu" else y).to(x.dtype), joined[:, length:]
 
 
