@@ -36,6 +36,8 @@ from dcnr.session.state_format import encode_header, weight_entry
 _CHUNK_BYTES = 1 << 22
 """Size of the rows that are read at once, so that a tensor is in memory only as part of its VNode's object."""
 _TEXT_CHARACTERS = 200
+_TEMPLATE_IN_OLLAMA = ("qwen35", "qwen35moe", "gemma4", "mistral3")
+"""Architectures whose chat models may lack a template in Ollama's files, because Ollama has its own."""
 _FILE_TYPES = {str(kind.value): kind.name.partition("_")[2] for kind in gguf.LlamaFileType if kind.name != "GUESSED"}
 
 
@@ -147,7 +149,7 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         elif len(tensor.shape) == 1 and TENSOR_TYPES[tensor.type].quantized:
             raise InvalidData(f"{where}: {tensor.name}: found the type {tensor.type}, expected F32, F16 or BF16")
     remarks = [*source.remarks, *text.remarks]
-    if "ollama" in source.place and not text.chat_template:
+    if "ollama" in source.place and family.gguf in _TEMPLATE_IN_OLLAMA and not text.chat_template:
         remarks.append(
             "the file has no chat template, and Ollama's is not imported: for chats, take a file from the hub"
         )
