@@ -310,7 +310,7 @@ def test_a_slot_continues_with_the_beginning_of_another_and_pages_follow_its_len
     assert (cache.lengths[1], used_pages(cache)) == (0, 3)
 
 
-@pytest.mark.parametrize("name", ["llama with a tied head", "other types"])
+@pytest.mark.parametrize("name", ["llama with a tied head", "other types", "shared keys and values"])
 def test_parts_of_a_model_compute_what_the_whole_does(name):
     network, weights, text, _ = _model(name)
     (expected,) = Decoder(network, weights).step(_rows(text, 0, 20), logits_rows=[19])
