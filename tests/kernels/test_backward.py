@@ -9,7 +9,7 @@ from torch.nn import functional
 
 from dcnr.kernels import adapters, arithmetic, flash_attention, linear_backward, rowwise_backward
 from dcnr.kernels.binding import blocks, kernel
-from dcnr.kernels.cross_entropy import capped_cross_entropy, cross_entropy
+from dcnr.kernels.cross_entropy import cross_entropy
 from dcnr.kernels.language import loop
 from dcnr.kernels.linear_backward import SPAN
 from dcnr.kernels.packing import pack
@@ -213,7 +213,14 @@ def test_cross_entropy(seed, rows, width, magnitude, smoothing, z):
 
     expected, gradient = differentiated(losses, np.full(rows, 0.25), x)
     found = run(
-        cross_entropy, x=x, targets=targets, smoothing=smoothing, z=z, factor=np.float32([0.25]), losses=poisoned(rows)
+        cross_entropy,
+        x=x,
+        targets=targets,
+        smoothing=smoothing,
+        z=z,
+        cap=np.inf,
+        factor=np.float32([0.25]),
+        losses=poisoned(rows),
     )
     np.testing.assert_allclose(found["losses"], expected, rtol=1e-5, atol=1e-6 * max(np.abs(x).max(), 1))
     np.testing.assert_allclose(found["x"], gradient, rtol=1e-5, atol=1e-6)
@@ -230,7 +237,7 @@ def test_capped_cross_entropy(seed, rows, width, magnitude, smoothing):
 
     expected, gradient = differentiated(losses, np.full(rows, 0.25), x)
     given = {"targets": targets, "smoothing": smoothing, "z": 0.0, "factor": np.float32([0.25]), "cap": 5.0}
-    found = run(capped_cross_entropy, x=5 * np.tanh(x / 5), **given, losses=poisoned(rows))
+    found = run(cross_entropy, x=5 * np.tanh(x / 5), **given, losses=poisoned(rows))
     np.testing.assert_allclose(found["losses"], expected, rtol=1e-5, atol=5e-6)
     np.testing.assert_allclose(found["x"], gradient, rtol=1e-5, atol=1e-6)
 

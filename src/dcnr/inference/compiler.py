@@ -129,13 +129,8 @@ class Compiler:
         return len(self.locations)
 
     def call(self, kernel: Kernel, **arguments: NDArray | float) -> None:
-        """Appends a kernel call. Without kernels, it must be one that :func:`dcnr.inference.torch_layers.by_row` knows."""
-        if self.backend.target is None:
-            from dcnr.inference import torch_layers
-
-            self.operations.append(torch_layers.by_row(kernel, arguments))
-        else:
-            self.operations.append(kernel.bind(self.backend.target, **arguments))
+        assert self.backend.target is not None
+        self.operations.append(kernel.bind(self.backend.target, **arguments))
 
     def take_operations(self) -> list[Operation]:
         """Returns the operations so far, and starts a new list."""

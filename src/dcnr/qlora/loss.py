@@ -10,7 +10,7 @@ from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Compiler
 from dcnr.inference.layers.base_linear import linear
 from dcnr.kernels.binding import NDArray, aligned
-from dcnr.kernels.cross_entropy import capped_cross_entropy, cross_entropy
+from dcnr.kernels.cross_entropy import cross_entropy
 from dcnr.kernels.program import programs
 from dcnr.kernels.rowwise import softcap
 from dcnr.model.int8_base import FUSED_HEAD, output_head
@@ -36,13 +36,13 @@ class Loss:
         if head is not None:
             self._logits = aligned((self._chunk, integer(head.settings, "out_dim")), np.float32)
             backward = linear(compiler, head, ("weight",), ("bias",), self._x, self._logits)
-        cap = {"cap": number(head.settings, "softcap")} if head is not None and head.settings["softcap"] else {}
-        if cap:
-            compiler.call(softcap, x=self._logits, **cap)
+        cap = number(head.settings, "softcap") if head is not None and head.settings["softcap"] else np.inf
+        if cap < np.inf:
+            compiler.call(softcap, x=self._logits, cap=cap)
         self._head = compiled()
         compiler.call(
-            capped_cross_entropy if cap else cross_entropy,
-            **cap,
+            cross_entropy,
+            cap=cap,
             x=self._logits,
             targets=self._targets,
             smoothing=number(info.settings, "label_smoothing"),

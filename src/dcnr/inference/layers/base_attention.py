@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 
 from dcnr.inference.compiler import Backward, Compiler
-from dcnr.inference.layers.base_linear import linear
+from dcnr.inference.layers.base_linear import call_rowwise, linear
 from dcnr.inference.rope import Rope
 from dcnr.kernels import flash_attention, rowwise, rowwise_backward
 from dcnr.kernels.attention import attend, write_cache
 from dcnr.kernels.binding import NDArray
-from dcnr.model.catalogue.attention_arithmetic import QK_EPS, projections, rope_extent, rope_scaling
+from dcnr.model.catalogue.attention_arithmetic import QK_EPS, as_attention, projections, rope_extent, rope_scaling
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Settings, integer, number, text
 
@@ -28,10 +28,9 @@ def attention(
     compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray, kv_output: NDArray | None = None
 ) -> Backward | None:
     """The layer of ``attention``, ``shared_attention`` and ``attention_head``."""
-    settings, size, tokens = info.settings, integer(info.settings, "head_dim"), len(y)
-    # A single head has fewer settings.
-    heads, kv_heads = (integer(settings, key) if key in settings else 1 for key in ("num_heads", "num_kv_heads"))
-    names, shared = projections(settings) if "num_heads" in settings else "qkv", inputs[1:]
+    settings, tokens = as_attention(info.settings), len(y)
+    heads, kv_heads, size = (integer(settings, key) for key in ("num_heads", "num_kv_heads", "head_dim"))
+    names, shared = projections(settings), inputs[1:]
     gates = heads if settings.get("output_gate") else 0
     projected = compiler.saved("qkv", tokens, gates + heads + (len(names) - 1) * kv_heads, size)
     matrices, biases = ([f"{name}.{kind}" for name in names] for kind in ("weight", "bias"))
@@ -47,7 +46,7 @@ def attention(
     v, of_v = _normalize(compiler, "values", projected[:, values], no_gain)
     q, k, v = (qk, *_halves(shared[0])) if shared else (qk[:, :heads], qk[:, heads:], v)
     for part, into in zip((k, v), () if kv_output is None else _halves(kv_output), strict=False):
-        compiler.call(rowwise.scale, x=_rows(part), factor=1.0, y=_rows(into))
+        call_rowwise(compiler, rowwise.scale, x=_rows(part), factor=1.0, y=_rows(into))
 
     has_output = bool(compiler.weights.keys(info, "o.weight"))
     gated = compiler.saved("mixed", tokens, heads * size) if has_output else y
@@ -88,7 +87,7 @@ def _halves(kv: NDArray) -> tuple[NDArray, NDArray]:
 
 
 def _add(compiler: Compiler, total: NDArray, term: NDArray) -> None:
-    compiler.call(rowwise.BINARY["add"], a=_rows(total), b=_rows(term), y=_rows(total))
+    call_rowwise(compiler, rowwise.BINARY["add"], a=_rows(total), b=_rows(term), y=_rows(total))
 
 
 def _normalize(
@@ -98,10 +97,10 @@ def _normalize(
     y = compiler.saved(name, *x.shape) if copy or gain is not None else x
     if gain is None:
         if copy:
-            compiler.call(rowwise.scale, x=_rows(x), factor=1.0, y=_rows(y))
+            call_rowwise(compiler, rowwise.scale, x=_rows(x), factor=1.0, y=_rows(y))
         return y, lambda _dy: None
     common: dict[str, Any] = {"x": x, "gain": gain, "eps": QK_EPS, "centered": False}
-    compiler.call(rowwise.norm, **common, bias=np.zeros_like(gain), y=y)
+    call_rowwise(compiler, rowwise.norm, **common, bias=np.zeros_like(gain), y=y)
     return y, lambda dy: compiler.call(rowwise_backward.norm, **common, dy=dy, dx=dy)
 
 
@@ -109,14 +108,14 @@ def _rotate(compiler: Compiler, settings: Settings, qk: NDArray, direction: floa
     if text(settings, "position_encoding") == "rope":
         width, pairs = rope_extent(settings)
         cos_sin = compiler.rope(Rope(width, number(settings, "rope_theta"), *rope_scaling(settings), pairs))
-        compiler.call(rowwise.rotate, x=qk, distance=width // 2, cos_sin=cos_sin, direction=direction)
+        call_rowwise(compiler, rowwise.rotate, x=qk, distance=width // 2, cos_sin=cos_sin, direction=direction)
 
 
 def _gate(compiler: Compiler, x: NDArray, gates: NDArray, y: NDArray) -> Callable[[NDArray, NDArray], NDArray]:
     """Appends ``y = x * sigmoid(gates)``. The backward pass writes the gates' gradient to its second argument, and returns that of ``x``."""
     shares, multiply = compiler.saved("gates", *x.shape), rowwise.BINARY["multiply"]
-    compiler.call(rowwise.UNARY["sigmoid"], x=gates, y=shares)
-    compiler.call(multiply, a=x, b=shares, y=y)
+    call_rowwise(compiler, rowwise.UNARY["sigmoid"], x=gates, y=shares)
+    call_rowwise(compiler, multiply, a=x, b=shares, y=y)
 
     def backward(dy: NDArray, of_gates: NDArray) -> NDArray:
         dx = compiler.gradient(x)
@@ -132,8 +131,8 @@ def _attend(
     compiler: Compiler, info: VNodeInfo, q: NDArray, k: NDArray, v: NDArray, y: NDArray
 ) -> Callable[[NDArray, NDArray, NDArray, NDArray], None] | None:
     """Attends with finished heads [tokens, heads, size]. In training, returns the backward pass, which takes ``dy``, ``dq``, ``dk``, ``dv``."""
-    settings, (tokens, heads, size) = info.settings, q.shape
-    scale = number(settings, "scale") if "scale" in settings else 1 / float(np.sqrt(size))
+    settings, (tokens, heads, _) = as_attention(info.settings), q.shape
+    scale = number(settings, "scale")
     window = min(integer(settings, "window"), compiler.context) if settings.get("window") else compiler.context
     if compiler.kv_cache is not None:
         _attend_to_cache(compiler, compiler.state(info), q, k, v, y, scale, window)

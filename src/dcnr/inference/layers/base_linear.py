@@ -9,7 +9,7 @@ import numpy as np
 
 from dcnr.inference.compiler import AdapterSite, Backward, Compiler, LoRAFactor
 from dcnr.kernels import adapters, rowwise
-from dcnr.kernels.binding import NDArray, blocks
+from dcnr.kernels.binding import Kernel, NDArray, blocks
 from dcnr.kernels.matrix import Matrix
 from dcnr.model.kv_cache_support import runs_of_one_type
 from dcnr.model.network import VNodeInfo
@@ -19,6 +19,16 @@ from dcnr.model.weight_formats import PANEL
 def flat(x: NDArray) -> NDArray:
     """Views a buffer as rows along its last axis."""
     return x.reshape(-1, x.shape[-1]) if x.ndim > 1 else x[:, None]
+
+
+def call_rowwise(compiler: Compiler, kernel: Kernel, **arguments: NDArray | float) -> None:
+    """Appends a kernel call, or where no kernel can be used its replacement (:func:`dcnr.inference.torch_layers.by_row`)."""
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
+
+        compiler.operations.append(torch_layers.by_row(kernel, arguments))
+    else:
+        compiler.call(kernel, **arguments)
 
 
 def linear(

@@ -12,7 +12,7 @@ from typing import Any, Final
 from dcnr.inference.compiler import Backward, Compiler, KernelFamily
 from dcnr.inference.layers import base
 from dcnr.inference.layers.base_attention import attention
-from dcnr.inference.layers.base_linear import flat, linear
+from dcnr.inference.layers.base_linear import call_rowwise, flat, linear
 from dcnr.kernels import rowwise, rowwise_backward
 from dcnr.kernels.binding import NDArray
 from dcnr.model.builder import Graph, Symbol
@@ -22,7 +22,7 @@ from dcnr.model.node_type import number
 
 def _capped_linear(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
     of_input, cap = linear(compiler, info, ("weight",), ("bias",), inputs[0], y), number(info.settings, "softcap")
-    compiler.call(rowwise.softcap, x=flat(y), cap=cap)
+    call_rowwise(compiler, rowwise.softcap, x=flat(y), cap=cap)
     of_product = base.backward_by(compiler, rowwise_backward.softcap, y, y=flat(y), cap=cap)
     return lambda dy: of_input(*of_product(dy))
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import replace
+from typing import TypeVar
 
 from dcnr.model.catalogue import attention_arithmetic as arithmetic
 from dcnr.model.declarations import BASE_KERNELS, VARIANT_KERNELS, AdapterPart, LoRASite
@@ -29,6 +31,8 @@ from dcnr.model.node_type import (
     number,
     text,
 )
+
+T = TypeVar("T")
 
 
 def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
@@ -143,10 +147,9 @@ def _default_scale(settings: Settings) -> ConfigValue:
 # --- attention_head ----------------------------------------------------------------------------------------
 
 
-def _head_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (spec,) = inputs
-    _expect_sequence(settings, spec)
-    return (TensorSpec(shape=(spec.shape[0], integer(settings, "head_dim")), dtype=spec.dtype),)
+def _of_head(function: Callable[..., T]) -> Callable[..., T]:
+    """Applies a function of ``attention``'s settings to those of a head."""
+    return lambda settings, *others: function(arithmetic.as_attention(settings), *others)
 
 
 def _head_infer(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] | None) -> Settings:
@@ -359,7 +362,7 @@ TYPES = (
             ROPE_THETA,
             Key(name="bias", kind="bool", default=False, about="Whether queries, keys and values have biases."),
         ),
-        shape=_head_shape,
+        shape=_of_head(_attention_shape),
         kernel=arithmetic.head,
         examples=(
             Example(config={"input_dim": 6, "head_dim": 4}, inputs=((5, 6),)),
@@ -369,16 +372,16 @@ TYPES = (
             ),
         ),
         check=_rotation_check,
-        parameters=arithmetic.head_parameters,
+        parameters=_of_head(arithmetic.attention_parameters),
         orthogonalised=True,
-        flops=arithmetic.head_flops,
+        flops=_of_head(arithmetic.attention_flops),
         kept=arithmetic.head_kept,
-        factors=arithmetic.head_factors,
+        factors=_of_head(arithmetic.attention_factors),
         infer=_head_infer,
         kernel_families=base_kernels,
         matrices=_PROJECTIONS,
-        state=arithmetic.kv_cache,
-        saved=arithmetic.attention_saved,
+        state=_of_head(arithmetic.kv_cache),
+        saved=_of_head(arithmetic.attention_saved),
         lora_targets=_projection_targets,
     ),
 )

@@ -28,6 +28,18 @@ QK_EPS = 1e-6
 """Epsilon of the norm of queries and keys, as in published models."""
 
 
+def as_attention(settings: Settings) -> Settings:
+    """Returns the settings of an ``attention_head`` as those of the ``attention`` that computes the same. Others stay as they are."""
+    if "num_heads" in settings:
+        return settings
+    size, unused = (
+        integer(settings, "head_dim"),
+        ("window", "output_gate", "values_from_keys", "qk_norm", "rope_scaling"),
+    )
+    one = {"num_heads": 1, "num_kv_heads": 1, "output_projection": False, "scale": 1.0 / math.sqrt(size)}
+    return {**settings, **dict.fromkeys(unused), **one, "qkv_bias": settings["bias"]}
+
+
 def _scores(settings: Settings, steps: int, width: int) -> int:
     """Returns attention's FLOPs for QK^T and for weighting V. Causal kernels skip half, except with a sliding window's mask."""
     skipped = bool(settings["causal"]) and settings.get("window") is None
@@ -62,7 +74,7 @@ def rope_extent(settings: Settings) -> tuple[int, int]:
 
 
 def rope_scaling(settings: Settings) -> tuple[float, str, int]:
-    """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
+    """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`."""
     if settings.get("rope_scaling") is None:
         return 1.0, "linear", 0
     original = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
@@ -78,8 +90,7 @@ def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Ten
 
 def kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
     """Declares a token's key and value for each KV head, padded to whole panels, and their scales."""
-    heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
-    size = integer(settings, "head_dim")
+    heads, size = integer(settings, "num_kv_heads"), integer(settings, "head_dim")
     return (
         StateSpec(per="token", shape=(heads, 2, size + -size % PANEL), quantized=True),
         StateSpec(per="token", shape=(heads, 2)),
@@ -163,7 +174,7 @@ def attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 def attention_saved(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     """Returns the bytes that the native layer saves: the projections, the heads' outputs, and what gates and normalized values add."""
-    heads, kv_heads = (integer(settings, key) if key in settings else 1 for key in ("num_heads", "num_kv_heads"))
+    heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
     of_heads = 5 if settings.get("output_gate") else 2
     of_kv_heads = 0 if len(inputs) > 1 else 3 if settings.get("value_norm") else 2
     return 4 * inputs[0].shape[0] * (of_heads * heads + of_kv_heads * kv_heads) * integer(settings, "head_dim")
@@ -176,17 +187,8 @@ def attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     return inputs[0].shape[0] * (read + sum(rows for rows, _ in matrices)) * DTYPE_BYTES[inputs[0].dtype]
 
 
-def head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
-    rows, columns = integer(settings, "head_dim"), integer(settings, "input_dim")
-    specs: list[ParameterSpec] = []
-    for name in "qkv":
-        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
-        if settings["bias"]:
-            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
-    return tuple(specs)
-
-
 def head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
+    """The forward function of ``attention_head``. With the portable kernels, :func:`attention` does not give its released results."""
     q, k, v = (
         _encode(lib, _project(lib, tensor, weights, name, call.settings), weights, name, call.settings).transpose(1, 2)
         for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
@@ -195,17 +197,7 @@ def head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors
     return (mixed.squeeze(1),)
 
 
-def head_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    steps, head = inputs[0].shape[0], integer(settings, "head_dim")
-    return 6 * inputs[0].elements * head + _scores(settings, steps, head)
-
-
 def head_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     copies = 2 if settings["position_encoding"] == "rope" else 1
     per_position = copies * 3 * integer(settings, "head_dim") + 1
     return inputs[0].shape[0] * per_position * DTYPE_BYTES[inputs[0].dtype]
-
-
-def head_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    width = integer(settings, "input_dim") + 3 * integer(settings, "head_dim")
-    return inputs[0].shape[0] * width * DTYPE_BYTES[inputs[0].dtype]
