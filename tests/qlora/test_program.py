@@ -102,7 +102,11 @@ def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
     assert passes[0].correct == done.correct
     assert gradients.keys() == expected.keys()
     for key, values in expected.items():
-        assert np.linalg.norm(gradients[key] - values) <= 0.005 * np.linalg.norm(values), key
+        if values.any():
+            assert np.linalg.norm(gradients[key] - values) < 0.005 * np.linalg.norm(values), key
+        else:  # The queries of an attention layer of which only the keys and values are used.
+            assert name == "every variant"
+            assert not gradients[key].any(), key
 
 
 @pytest.mark.parametrize("name", MODELS)
