@@ -9,10 +9,12 @@ import pytest
 
 from dcnr.model import compatibility, types
 from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
 from dcnr.model.compatibility import announced, catalogue_digest, needed, offered, recorded, required
 from dcnr.model.graph import ConfigValue
 from dcnr.model.network import Network
 from dcnr.model.node_type import Key, NodeType
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.types import CATALOGUE, register
 from tests.model.graphs import cost, edge, entry, network, node
 from tests.released import CATALOGUE as FIRST
@@ -138,6 +140,24 @@ def test_rope_types_and_scales_need_pnodes_that_have_them(config: dict[str, Conf
     found = analyse(network(entry("n", (5, 8)), node("n", "attention", num_heads=2, dim=8, **config)))
     assert needed((found,)) - OLD == marks
     assert needed((found,)) <= me()
+
+
+def test_tied_norms_need_pnodes_that_can_tie_them() -> None:
+    found = analyse(network(
+        entry("a"), node("a", "rmsnorm", dim=4, shared_weight_alias="gain"), edge("a", "b"),
+        node("b", "rmsnorm", dim=4, tie_weight_alias="gain"),
+    ))  # fmt: skip
+    assert not fits(found, recorded((found,)), OLD)
+    assert fits(found, recorded((found,)), me())
+
+
+def test_a_fused_head_without_a_soft_cap_needs_no_newer_pnode() -> None:
+    graph = Graph("tied")
+    x = graph.embedder(graph.input("tokens", [4], "int64"), vocab_size=9, dim=4, shared_weight_alias="table")
+    graph.cost("ce_logits", graph.linear(x, out_dim=9, bias=False, tie_weight_alias="table"), target="targets")
+    fused = rewritten(analyse(graph.definition()), TRAINING)
+    assert "tied_lm_head_ce" in {each.type for each in fused.definition.nodes}
+    assert needed((fused,)) <= OLD
 
 
 # --- types of packages -------------------------------------------------------------------------------------

@@ -26,6 +26,8 @@ from dcnr.model.types import CATALOGUE, COMMON_KEYS
 
 _PACKAGES_MOST: Final = 8
 """Most installed node type packages for which every subset is hashed to find those behind a catalogue digest: 256 digests take 0.05 s."""
+_TIED_NORM: Final = "rmsnorm.shared_weight_alias"
+"""The capability to tie the gains of ``rmsnorm`` nodes. Older PNodes announce the key for all types, but refuse it for this one."""
 
 
 # --- capabilities ------------------------------------------------------------------------------------------
@@ -77,7 +79,7 @@ def offered() -> tuple[str, ...]:
     common = _key_capabilities("*", ((key.name, key.choices) for key in COMMON_KEYS))
     own = (item for kind in (*CATALOGUE.values(), ADAPTER) for item in _capabilities(kind))
     trained = map(_training_capability, WITH_BACKWARD - {BASE_KERNELS})
-    return tuple(sorted({*common, *own, *trained} - _RELEASED_KEYS))
+    return tuple(sorted({*common, *own, *trained, _TIED_NORM} - _RELEASED_KEYS))
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:
@@ -92,6 +94,8 @@ def needed(networks: Iterable[Network]) -> frozenset[str]:
         for node in definition.nodes:
             kind = CATALOGUE[node.type]
             needs |= _arithmetic(kind, node.config)
+            if node.type == "rmsnorm" and "shared_weight_alias" in node.config:
+                needs.add(_TIED_NORM)
             common = {key.name: key for key in COMMON_KEYS}
             own = {} if kind.package else {key.name: key for key in kind.keys}
             for name, value in node.config.items():
