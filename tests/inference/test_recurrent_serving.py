@@ -150,3 +150,14 @@ def test_among_equally_busy_engines_a_conversation_gets_the_one_with_its_snapsho
     for number, prompt in enumerate((TEXT[:150], TEXT[:160])):
         loop._accept(number, ask(prompt), 0)
         assert [len(engine.requests) for engine in loop._engines] == [number, 1]
+
+
+def test_a_long_conversation_gets_the_engine_with_its_snapshot_until_that_is_full(loaded):
+    runners = [loaded(parts=STAGES, part=part, positions=10240) for part in (0, 1)]
+    loop = EngineLoop(runners[0], pipes=None, codec=None)
+    responses(loop._engines[1], runners, [ask(TEXT[:300])])
+    loads = []
+    for number in range(3):
+        loop._accept(number, ask(TEXT[:350]), 0)
+        loads.append([len(engine.requests) for engine in loop._engines])
+    assert loads == [[0, 1], [0, 2], [1, 2]]

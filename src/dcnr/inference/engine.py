@@ -15,6 +15,8 @@ from dcnr.protocol.inference import Answered, Ask, TokenLogprobs
 
 Outputs = list[tuple[int, Answered]]
 """The response chunks of one step, each with the id of its request."""
+_REQUEST_TOKENS = 256
+"""Prompt tokens that a snapshot must save for a request to prefer an engine that has one more request."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -81,9 +83,10 @@ class Engine:
         self.requests[seq] = _Request(id=id, ask=ask, replica=replica, resample=resample, matcher=matcher)
         return True
 
-    def cached_prefix(self, ask: Ask, replica: int) -> int:
-        """The length of the longest prefix of a request's prompt for which this engine has a state snapshot."""
-        return self.scheduler.snapshots.longest(_salt(ask, replica), [*ask.prompt])
+    def cost_of(self, ask: Ask, replica: int) -> tuple[bool, int]:
+        """Ranks the engines of a split model for a request: by whether it would wait, then by their load less a snapshot's saving."""
+        saved = self.scheduler.snapshots.longest(_salt(ask, replica), [*ask.prompt])
+        return len(self.requests) >= self.max_num_seqs, _REQUEST_TOKENS * len(self.requests) - saved
 
     def abort_request(self, id: int) -> None:
         """Drops a request, unless it has finished already. While a step is in flight, this takes effect after it."""

@@ -231,7 +231,7 @@ class EngineLoop:
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
         replica = self._replica_of[id]
-        engine = min(self._engines, key=lambda engine: (len(engine.requests), -engine.cached_prefix(ask, replica)))
+        engine = min(self._engines, key=lambda engine: engine.cost_of(ask, replica))
         if not engine.add_request(id, ask, resample, matcher, replica):
             self._send([(id, Answered(finish=LENGTH))])
             self._pipes.out.flush()
