@@ -17,6 +17,7 @@ from dcnr.kernels.program import Program
 from dcnr.kernels.target import find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.rewrite import SERVING, rewritten
 from tests.gguf_types import quantized
 from tests.inference.texts import module_of, text_of, weights_of
@@ -131,3 +132,9 @@ def test_gradients_pass_through_the_frozen_experts_and_the_routing_weights(base)
     for key, gradient in gradients.items():
         assert np.linalg.norm(gradient - expected[key]) < 0.01 * np.linalg.norm(expected[key]), key
     assert same(Pipeline(network, weights, threads=3, host_of=str).run(*batch), found)
+
+
+def test_experts_whose_gradients_would_overflow_the_stack_do_not_train_on_the_kernels():
+    widest, wider = (why_no_int8_base(analyse(one_mixture(hidden).definition())) for hidden in (8192, 8224))
+    assert not widest
+    assert "has experts of width 8224" in wider

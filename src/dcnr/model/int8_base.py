@@ -11,12 +11,15 @@ from dcnr.model.declarations import WITH_BACKWARD
 from dcnr.model.kv_cache_support import kernel_families, why_mixes_positions
 from dcnr.model.lora import INT8_BASE
 from dcnr.model.network import Network, VNodeInfo, required_group
+from dcnr.model.node_type import integer
 
 INT8_CLASS: Final = "431a193dd88c6a53a8239d2344d8c9a717214946327fb458f698474292302d19"
 """The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
 FUSED_HEAD: Final = "tied_lm_head_ce"
 LARGEST_HEAD: Final = 4096
 """Bound on the size of an attention head, at which a block of the attention kernels takes 2 MiB of the thread's stack."""
+_WIDEST_EXPERT: Final = 8192
+"""Bound on ``dim`` and ``hidden_dim`` of experts, at which the quantized gradients of their backward pass take as much."""
 
 
 def why_no_int8_base(network: Network) -> str:
@@ -47,6 +50,9 @@ def _why_no_backward(info: VNodeInfo) -> str:
         return f"computes in {min(other)}, and the kernels in float32"
     if isinstance(size := info.settings.get("head_dim"), int) and size > LARGEST_HEAD:
         return f"has heads of size {size}, and the kernels take at most {LARGEST_HEAD}"
+    widths = [integer(info.settings, key) for key in ("dim", "hidden_dim")] if info.node.type == "experts" else [0]
+    if max(widths) > _WIDEST_EXPERT:
+        return f"has experts of width {max(widths)}, and the kernels take at most {_WIDEST_EXPERT}"
     return why_mixes_positions(info)
 
 
