@@ -62,6 +62,20 @@ def test_logits_are_those_of_training(graph):
     assert np.abs(logits_of(decoder, text, 140) - expected).max() < 1e-5 * np.abs(expected).max()
 
 
+def test_without_kernels_the_packed_experts_are_served():
+    """A copy in float32 would take several times the memory that was reserved, and give the logits of other weights."""
+    definition = model(FAMILY.test_layers).definition()
+    network, text = rewritten(analyse(definition), SERVING), text_of(definition, 12)
+    weights = {key: array * (1 + 4 * key.startswith("experts")) for key, array in weights_of(definition).items()}
+
+    def logits(target, chunk):
+        return logits_of(Decoder(network, weights, precision="int8", backend=Backend(target=target)), text, chunk)
+
+    found, expected = logits(None, 12), logits(NATIVE, 12)
+    assert np.linalg.norm(found - expected) < 1e-3 * np.linalg.norm(expected)
+    assert np.array_equal(logits(None, 5), found)
+
+
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_the_known_answer_holds_with_all_code(target):
     assert known_answer("float32", Backend(target=find_target(target), threads=2), "experts") == FAMILY.known_answer

@@ -19,6 +19,7 @@ from dcnr.kernels import rowwise
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import ROWS, Kernel, NDArray
 from dcnr.kernels.matrix import Matrix
+from dcnr.model.catalogue.experts import feed_forward, route
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import Call, Tensors
 from dcnr.model.types import CATALOGUE
@@ -80,6 +81,28 @@ def matmul(x: NDArray, matrix: Matrix, bias: NDArray, y: NDArray) -> Callable[[i
                 result[first : first + step] = row @ tile
         results += torch.stack([row @ offsets for row in rows])[:, None, None] + torch.tensor(bias)
         y[: len(rows)] = results.flatten(1)[:, : matrix.outputs].numpy()
+
+    return run
+
+
+def experts(
+    compiler: Compiler, info: VNodeInfo, matrices: Sequence[Matrix], x: NDArray, logits: NDArray, y: NDArray
+) -> Callable[[int], None]:
+    """Computes a mixture from its packed gate, up and down ``matrices``, of which one expert at a time is dequantized."""
+    scales = compiler.weights.read(info, "scale")
+    weights = {} if scales is None else {"scale": torch.tensor(scales)}
+    indexes = [np.arange(matrix.outputs).reshape(logits.shape[1], -1) for matrix in matrices]
+
+    @torch.inference_mode()
+    def run(count: int) -> None:
+        rows = count * len(x) // MAX_TOKENS
+        routes = (route(torch.tensor(row[None]), weights, info.settings) for row in logits[:rows])
+        chosen, shares = map(torch.cat, zip(*routes, strict=True))
+        y[:rows] = 0
+        for expert in chosen.unique(sorted=True).tolist():
+            own = [torch.tensor(matrix.rows(at[expert])) for matrix, at in zip(matrices, indexes, strict=True)]
+            for row, rank in (chosen == expert).nonzero().tolist():
+                y[row] += (feed_forward(LIBRARY, info.settings, torch.tensor(x[row]), *own) * shares[row, rank]).numpy()
 
     return run
 

@@ -19,10 +19,15 @@ from dcnr.model.node_type import flag, integer, text
 from dcnr.model.weight_formats import PANEL
 
 
-def _experts(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
+def _experts(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward | None:
     x, logits = map(flat, inputs)
     (tokens, dim), top_k, hidden = x.shape, integer(info.settings, "top_k"), integer(info.settings, "hidden_dim")
     gate, up, down = (compiler.matrix(info, f"{name}.weight") for name in ("gate", "up", "down"))
+    if compiler.backend.target is None:
+        from dcnr.inference import torch_layers
+
+        compiler.operations.append(torch_layers.experts(compiler, info, (gate, up, down), x, logits, flat(y)))
+        return None
     activation = text(info.settings, "activation")
     routes, ends = _route(compiler, info, logits)
     places, weights = routes["places"], routes["weights"]
@@ -116,6 +121,7 @@ def _test_layers(graph: Graph, x: Symbol) -> Symbol:
 
 FAMILY: Final = KernelFamily(
     layers={"experts": _experts, "multiply": _scale_rows},
+    without_kernels=("experts",),
     test_layers=_test_layers,
     known_answer="5a9e6b42f95d",
     training_answer="79da2bf2d0cc",

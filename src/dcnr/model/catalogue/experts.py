@@ -62,7 +62,7 @@ def _parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     )
 
 
-def _route(logits: Tensor, weights: Weights, settings: Settings) -> tuple[Tensor, Tensor]:
+def route(logits: Tensor, weights: Weights, settings: Settings) -> tuple[Tensor, Tensor]:
     """Returns the experts that each token chooses and their routing weights, both [tokens, top_k]."""
     # Unlike topk, a stable sort ranks equal logits by their index.
     chosen = logits.detach().sort(dim=-1, descending=True, stable=True).indices[:, : integer(settings, "top_k")].clone()
@@ -79,23 +79,23 @@ def _experts(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Ten
     """Groups the tokens by expert. Every index occurs once in each gather, so that no gradient is accumulated in an arbitrary order."""
     settings, (x, logits) = call.settings, (each.reshape(-1, each.shape[-1]) for each in inputs)
     count, top_k = integer(settings, "num_experts"), integer(settings, "top_k")
-    chosen, shares = _route(logits, weights, settings)
+    chosen, shares = route(logits, weights, settings)
     order = chosen.flatten().argsort(stable=True)
     copies = x.unsqueeze(1).expand(-1, top_k, -1).flatten(0, 1)
     groups = copies.index_select(0, order).split(chosen.flatten().bincount(minlength=count).tolist())
     matrices = (weights[f"{name}.weight"].chunk(count) for name in ("gate", "up", "down"))
     results = [
-        (_activated(lib, group @ gate.T, settings) * (group @ up.T)) @ down.T
-        for group, gate, up, down in zip(groups, *matrices, strict=True)
-        if len(group)
+        feed_forward(lib, settings, group, *own) for group, *own in zip(groups, *matrices, strict=True) if len(group)
     ]
     by_token = lib.torch.cat(results).index_select(0, order.argsort()).unflatten(0, (-1, top_k))
     return ((by_token * shares.unsqueeze(-1)).sum(1).view(inputs[0].shape),)
 
 
-def _activated(lib: Library, x: Tensor, settings: Settings) -> Tensor:
-    silu = text(settings, "activation") == "silu"
-    return lib.functional.silu(x) if silu else lib.functional.gelu(x, approximate="tanh")
+def feed_forward(lib: Library, settings: Settings, x: Tensor, gate: Tensor, up: Tensor, down: Tensor) -> Tensor:
+    """Returns the output of the expert with these matrices."""
+    gates, silu = x @ gate.T, text(settings, "activation") == "silu"
+    activated = lib.functional.silu(gates) if silu else lib.functional.gelu(gates, approximate="tanh")
+    return (activated * (x @ up.T)) @ down.T
 
 
 def _flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
