@@ -99,9 +99,9 @@ def experts(
         routes = (route(torch.tensor(row[None]), weights, info.settings) for row in logits[:rows])
         chosen, shares = map(torch.cat, zip(*routes, strict=True))
         y[:rows] = 0
-        for expert in chosen.unique(sorted=True).tolist():
+        for expert in np.unique(chosen.numpy()):
             own = [torch.tensor(matrix.rows(at[expert])) for matrix, at in zip(matrices, indexes, strict=True)]
-            for row, rank in (chosen == expert).nonzero().tolist():
+            for row, rank in np.argwhere(chosen.numpy() == expert):
                 y[row] += (feed_forward(LIBRARY, info.settings, torch.tensor(x[row]), *own) * shares[row, rank]).numpy()
 
     return run
