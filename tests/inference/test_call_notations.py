@@ -77,7 +77,7 @@ def test_the_schema_gives_the_type_of_a_parameter(schema, text, value):
         ("{}", "{}"),
         ('{a:<|"|>b:{"c",\n<tool_call|><|"|>,d e:[1.50,true,None,{f:<|"|><|"|>}]}', r'{"a": "b:{\"c\",\n<tool_call|>", "d e": [1.50, true, null, {"f": ""}]}'),
         ('{ <|"|>a<|"|>: -1e3, "b" : "ü" }', '{"a": -1e3, "b": "ü"}'),
-        *((broken, None) for broken in ("{a:b}", '{a:<|"|>b}', "{a:NaN}", "{a:1", "[1]", "{a:" + "[" * 9999 + "]" * 9999 + "}")),
+        *((broken, None) for broken in ("{a:b}", "{a:1 2}", "{a:[tr ue]}", '{a:<|"|>b}', "{a:NaN}", "{a:1", "[1]", "{a:" + "[" * 9999 + "]" * 9999 + "}")),
     ],
     ids=lambda value: str(value)[:20],
 )  # fmt: skip

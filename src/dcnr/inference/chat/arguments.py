@@ -26,8 +26,10 @@ PARAMETER_END, FUNCTION_END = "</parameter>", "</function>"
 
 _PARAMETER = re.compile(rf"\s*<parameter=({TAG_KEY.pattern})>\n?")
 _FUNCTION_END, _SPACE = re.compile(rf"\s*{FUNCTION_END}"), re.compile(r"\s*")
+_WORD = r"[\w.+-]++(?=\s*[,\]}])"
+"""A number or a constant, if it is a whole value. Otherwise ``1 2`` would be read as 12, and a run of words in quadratic time."""
 _GEMMA_TOKEN = re.compile(
-    rf"[ \t\r\n]*(?:{re.escape(QUOTE)}(?s:(.*?)){re.escape(QUOTE)}|({GEMMA_KEY.pattern})(?=:)|({STRING.pattern}|[{{}}\[\],:]|[\w.+-]+))"
+    rf"[ \t\r\n]*(?:{re.escape(QUOTE)}(?s:(.*?)){re.escape(QUOTE)}|({GEMMA_KEY.pattern})(?=:)|({STRING.pattern}|[{{}}\[\],:]|{_WORD}))"
 )
 """Matches a string, a key, or a token of JSON."""
 _PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
