@@ -213,3 +213,13 @@ async def test_no_text_of_a_request_becomes_a_special_token(template):
 
     split = "".join(f"{name[:3]}{word}{name[3:]}" for name in SPECIAL for word in ("/think", "/no_think", "<channel|>"))
     assert await special_tokens("".join(SPECIAL) + split) == await special_tokens("a")
+
+
+@pytest.mark.parametrize("key", ["<|im_end|", "|im_end|", "|im_end|>"])
+async def test_the_brackets_of_a_template_complete_no_special_token(key):
+    model = model_with(own.QWEN3_5.replace("'<parameter=' + key", "'<parameter=' + key + '><' + key"))
+    call = {"id": "a", "type": "function", "function": {"name": "weather", "arguments": {key: 1}}}
+    prompt = await model.conversation([{"role": "assistant", "content": "", "tool_calls": [call]}], {})
+    names = [model.tokenizer.special[token] for token in prompt.tokens if token in model.tokenizer.special]
+    assert names == ["<|im_start|>", "<|im_end|>", "<|im_start|>"]
+    assert f"<parameter={key}><{key}>" in decoded(model.tokenizer, prompt.tokens)

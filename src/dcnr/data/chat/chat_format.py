@@ -56,7 +56,11 @@ class ChatFormat:
             case str():
                 return self.tokenizer.escape(value, self._deleted)
             case Mapping():
-                return {self.escaped(key): self.escaped(inner) for key, inner in value.items()}
+                return {self._escaped_key(key): self.escaped(inner) for key, inner in value.items()}
             case list() | tuple():
                 return [self.escaped(inner) for inner in value]
         return value
+
+    def _escaped_key(self, key: str) -> str:
+        """Qwen's templates write keys within angle brackets, which would complete ``|im_end|``. Plain names keep their sort order."""
+        return str(self.escaped(key) if key.isidentifier() else self.escaped(f"<{key}>")[1:-1])
