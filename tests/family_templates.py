@@ -48,6 +48,12 @@ GEMMA4 = (
 )
 """Thinking is off by default. Results stay within the model's turn, and an answer with calls ends with the marker of their results."""
 
+GEMMA4_FIRST = (
+    GEMMA4.replace(" or loop.nextitem.role != 'assistant'", " or true")
+    .replace("{% if m.reasoning_content and", "{% set thinking_text = m.reasoning_content %}{% if thinking_text and m.tool_calls and")
+)  # fmt: skip
+"""The form of its first published templates: any text ends the turn, and only a message with calls has its reasoning."""
+
 SMOLLM3 = (
     "{% set thinks = enable_thinking is not false and '/no_think' not in (messages[0].content if messages[0].role == 'system' else '') %}"
     "{% set opening = '<|im_start|>assistant\\n' + ('' if thinks else '<think>\\n\\n</think>\\n') %}"

@@ -102,6 +102,9 @@ def oracle(model, messages, **variables):
             "<|tool_call>" in template and one["content"] and "tool_calls" in one
         ):  # Else the text would follow the results.
             messages.insert(place + 1, {"role": "assistant", "content": "", "tool_calls": one.pop("tool_calls")})
+            if "thinking_text and" in template and "thinking_gate" not in template:
+                messages[place + 1] = one | messages[place + 1]
+                messages[place] = {"role": "model", "content": one["content"]}
     inner = Tokenizer.from_str(tokenizer_data().decode())
     tokenizer = _imported("transformers").PreTrainedTokenizerFast(tokenizer_object=inner, **model.named)
     variables["xml_tools"] = variables.get("tools")
@@ -223,3 +226,15 @@ async def test_the_brackets_of_a_template_complete_no_special_token(key):
     names = [model.tokenizer.special[token] for token in prompt.tokens if token in model.tokenizer.special]
     assert names == ["<|im_start|>", "<|im_end|>", "<|im_start|>"]
     assert f"<parameter={key}><{key}>" in decoded(model.tokenizer, prompt.tokens)
+
+
+@pytest.mark.parametrize("template", [own.GEMMA4, own.GEMMA4_FIRST], ids=["later", "first"])
+async def test_gemma_4_reads_its_reasoning_and_its_text_before_a_call_within_open_turns(template):
+    model = model_with(template)
+    call = {"id": "a", "type": "function", "function": {"name": "weather", "arguments": {}}}
+    answer = {"role": "assistant", "content": "Wait.", "reasoning_content": "Hm.", "tool_calls": [call]}
+    prompt = await model.conversation([*talk("Hi"), answer, {"role": "tool", "content": "Rain."}], {})
+    before = "".join(model.tokenizer.special.get(one) or decoded(model.tokenizer, [one]) for one in prompt.tokens)
+    before = before.partition("<|tool_call>")[0]
+    assert (before.count("Hm."), before.count("Wait.")) == (1, 1)
+    assert before.count("<|turn>") == before.count("<turn|>") + 1

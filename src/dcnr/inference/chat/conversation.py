@@ -12,6 +12,8 @@ from dcnr.inference.chat.tools import CallFormat
 
 _THINKING_PART = re.compile(r"""type["'\]]* == ["']thinking["']""")
 """Finds where a template, such as Mistral's, reads reasoning as a part of the content."""
+_REASONING_OF_CALLS = re.compile(r"if thinking_text and [^%]*tool_calls")
+"""Finds where Gemma 4's first templates write reasoning only beside calls. They also end the turn after any text."""
 
 
 def joined_system_messages(messages: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
@@ -49,5 +51,7 @@ def _with_calls(message: dict[str, Any], template: str, calls: CallFormat | None
         message["content"] += calls.space * bool(message["content"]) + calls.written(functions)
     elif calls.notation == "gemma" and message["content"].strip():
         # Gemma 4's templates would put the text after the results, and end the model's turn before it can answer.
+        if _REASONING_OF_CALLS.search(template):  # After the role `assistant`, they would not begin another turn.
+            return [{"role": "model", "content": message["content"]}, message | {"content": ""}]
         return [message, {"role": "assistant", "content": "", "tool_calls": message.pop("tool_calls")}]
     return [message]
