@@ -238,3 +238,13 @@ async def test_gemma_4_reads_its_reasoning_and_its_text_before_a_call_within_ope
     before = before.partition("<|tool_call>")[0]
     assert (before.count("Hm."), before.count("Wait.")) == (1, 1)
     assert before.count("<|turn>") == before.count("<turn|>") + 1
+
+
+async def test_consecutive_answers_join_to_no_special_token():
+    model = model_with(own.GEMMA4)
+
+    async def prompt(*texts):
+        return (await model.conversation([{"role": "assistant", "content": text} for text in texts], {})).tokens
+
+    for cut in range(1, len(name := "<turn|>")):
+        assert await prompt(f"a{name[:cut]} ", name[cut:]) == await prompt(f"a{name}")

@@ -143,6 +143,11 @@ class Tokenizer:
                 # Where removing the mark would give the token after all, an invisible character has to stay.
                 stays = self.encode_prompt(broken := f"{name[0]}{_BREAK}{name[1:]}", begins=False).count(number)
                 text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
+        # A template may trim the text and join it with the next one, as Gemma 4's does with consecutive answers.
+        end = len(text.rstrip())
+        for at in reversed(range(max(0, end - self.longest), end)):
+            if text[at:end] in self._special_beginnings:
+                return f"{text[: at + 1]}{_BREAK}{text[at + 1 :]}"
         return text
 
     @staticmethod
@@ -153,6 +158,10 @@ class Tokenizer:
     @cached_property
     def _special_initials(self) -> frozenset[str]:
         return frozenset(name[:1] for name in self.special.values())
+
+    @cached_property
+    def _special_beginnings(self) -> frozenset[str]:
+        return frozenset(name[:length] for name in self.special.values() for length in range(1, len(name)))
 
     @cached_property
     def _prompts(self) -> tokenizers.Tokenizer:
