@@ -271,6 +271,7 @@ NOT_IMPORTED = {
     "blk.1.ssm_a: found 0 or more": ("qwen3.5", {}, {"blk.1.ssm_a": -np.arange(6.0)}),
     "sliding_window_pattern: found 2": ("gemma4-12b", {"gemma4.attention.sliding_window_pattern": 2}, {}),
     "proportional RoPE": ("gemma4-12b", {}, {"rope_freqs.weight": np.arange(1, 33)}),
+    "rope_freqs.weight: found null": ("gemma4-12b", {}, {"rope_freqs.weight": None}),
     "shared_kv_layers: found 2": ("gemma4-e2b", {"gemma4.attention.shared_kv_layers": 2}, {}),
 }
 

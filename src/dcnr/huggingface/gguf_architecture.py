@@ -127,6 +127,8 @@ def _gemma4(values: Mapping[str, Any], own: Mapping[str, Any], header: Header) -
     if kinds[-1:] != [FULL]:
         key = "attention.sliding_window_pattern"
         raise refusal(f"gemma4.{key}", own.get(key), "an array by block that ends with full attention")
+    if ROPE_FACTORS not in header.tensors:
+        raise refusal(ROPE_FACTORS, None, "this tensor, which says how much of a head rotates")
     first_full = f"blk.{kinds.index(FULL)}"
     return {
         "intermediate_size": hidden[0],
