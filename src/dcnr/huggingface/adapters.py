@@ -28,11 +28,13 @@ from dcnr.huggingface.exporting import (
     write_json,
     write_tokenizer,
 )
-from dcnr.huggingface.families import FAMILIES, TensorMap, tensors
+from dcnr.huggingface.families import FAMILIES
 from dcnr.huggingface.hub import OnHub
 from dcnr.huggingface.importing import LAYOUT, ModelDescription, weight_object
+from dcnr.huggingface.layout import tensors
 from dcnr.huggingface.model_card import Provenance
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
+from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, finite, tensors_in
 from dcnr.huggingface.wrappers import bare_name, is_text_tensor

@@ -17,11 +17,14 @@ import numpy as np
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.decoder import DecoderSpec, build
-from dcnr.huggingface.families import FAMILIES, Family, TensorMap, tensors
+from dcnr.huggingface.families import FAMILIES
+from dcnr.huggingface.family import Family
 from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.layout import tensors
 from dcnr.huggingface.model_card import Provenance, has_own_readme, model_card
 from dcnr.huggingface.recognition import described, matched
 from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
+from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.tokenizer_files import exported, keeps_tokens
 from dcnr.huggingface.weight_files import INDEX, SHARD_BYTES, WEIGHTS, Array, Writer
 from dcnr.ids import VNodeId

@@ -6,25 +6,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from dcnr.huggingface.family import ACTIVATIONS, FULL, LAYERS_MOST, QK_EPS, SLIDING, Family, layer_kinds
+from dcnr.huggingface.family import FULL, SLIDING, Family
 from dcnr.huggingface.family_variants import Gemma4, Granite, GraniteHybrid, Ministral3, Qwen3Moe, Qwen35, SmolLM3
 from dcnr.huggingface.fields import THETA, one_of, refusal
-from dcnr.huggingface.layout import HEAD, tensors
-from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.wrappers import model_type_of, text_config, unsupported_part
-
-__all__ = [
-    "ACTIVATIONS",
-    "FAMILIES",
-    "HEAD",
-    "LAYERS_MOST",
-    "QK_EPS",
-    "Family",
-    "TensorMap",
-    "family_of",
-    "layer_kinds",
-    "tensors",
-]
 
 _PATTERN = 6
 """Default sliding-window pattern of Gemma 3: one block in this many has full attention."""

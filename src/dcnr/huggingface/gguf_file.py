@@ -24,7 +24,7 @@ from dcnr.huggingface.gguf_hyperparameters import (
     refusal,
     score_scale,
 )
-from dcnr.huggingface.gguf_layout import ROPE_FACTORS, file_shape, gguf_tensors, is_matrix, rope_factors
+from dcnr.huggingface.gguf_layout import ROPE_FACTORS, gguf_tensors, is_matrix, rope_factors
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
@@ -79,7 +79,7 @@ class GgufModel:
         if is_matrix(info, source) and ".ffn_gate_inp" not in source.name:
             width = next(spec.shape[1] for spec in info.parameters if spec.name == source.parts[0][0])
             kind = _Type.F16 if width % 32 else self._type
-        return _Tensor(name=source.name, shape=file_shape(info, source), type=kind)
+        return _Tensor(name=source.name, shape=source.file_shape(info), type=kind)
 
     def write(self, file: BinaryIO, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata) -> None:
         """Write the model into an empty file that has a name. ``weights`` is called once for each VNode with parameters.

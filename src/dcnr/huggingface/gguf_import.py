@@ -18,7 +18,7 @@ from dcnr.huggingface import hub
 from dcnr.huggingface.fields import CONFIG, one_of
 from dcnr.huggingface.gguf_architecture import config_fields, family_in, read_decoder
 from dcnr.huggingface.gguf_dialects import text_model, unmerged
-from dcnr.huggingface.gguf_layout import file_shape, gguf_tensors, is_matrix, unread_tensors
+from dcnr.huggingface.gguf_layout import gguf_tensors, is_matrix, unread_tensors
 from dcnr.huggingface.gguf_reader import GgufTensor, read_header
 from dcnr.huggingface.gguf_sources import GgufSource, on_hub
 from dcnr.huggingface.gguf_tokenizer import read_text
@@ -138,7 +138,7 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
             raise InvalidData(f"{found}: fetch {source.instead} instead")
         network = network_of(family, spec, chosen_context(fields, spec, context, context_most))
     mappings = tuple(gguf_tensors(family, spec))
-    shapes = {one.name: file_shape(network.vnodes[one.vnode], one) for one in mappings}
+    shapes = {one.name: one.file_shape(network.vnodes[one.vnode]) for one in mappings}
     stored = unmerged(stored, shapes)
     check_tensors(where, "its metadata", network, mappings, {name: tensor.shape for name, tensor in stored.items()})
     types: dict[VNodeId, dict[str, str]] = {}

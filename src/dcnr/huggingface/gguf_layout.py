@@ -117,11 +117,6 @@ def unread_tensors(family: Family, spec: DecoderSpec) -> set[str]:
     return {ROPE_FACTORS, *unused_tensors(_layout(family), spec)}
 
 
-def file_shape(info: VNodeInfo, tensor: TensorMap) -> tuple[int, ...]:
-    """Returns the shape that a tensor of the VNode ``info`` has in a file."""
-    return tensor.file_shape({spec.name: spec.shape for spec in info.parameters})
-
-
 def is_matrix(info: VNodeInfo, tensor: TensorMap) -> bool:
     """Whether a tensor of the VNode ``info`` may be quantized. llama.cpp and DCNR's kernels read all others in float32."""
     return any(tensor.parts[0][0] in names for names in CATALOGUE[info.node.type].matrices)

@@ -252,15 +252,10 @@ def check_tensors(
     if surplus:
         raise InvalidData(f"{where}: found also {some(surplus)}, expected only weights that {config} describes")
     for tensor in expected:
-        if (actual := shapes[tensor.name]) != (shape := _shape(network, tensor)):
+        if (actual := shapes[tensor.name]) != (shape := tensor.file_shape(network.vnodes[tensor.vnode])):
             raise InvalidData(
                 f"{where}: {tensor.name}: found shape {list(actual)}, expected {list(shape)}, which follows from {config}"
             )
-
-
-def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
-    """Returns the shape that a tensor must have in the file."""
-    return tensor.file_shape({spec.name: spec.shape for spec in network.vnodes[tensor.vnode].parameters})
 
 
 def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) -> dict[str, Array]:

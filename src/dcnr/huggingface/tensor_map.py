@@ -10,6 +10,7 @@ import numpy as np
 
 from dcnr.huggingface.weight_files import DTYPES, Array
 from dcnr.ids import VNodeId
+from dcnr.model.network import VNodeInfo
 from dcnr.runtime.tensors import widened
 
 
@@ -54,8 +55,9 @@ class TensorMap:
     def row_count(self) -> int:
         return sum(rows for _, _, rows in self.parts)
 
-    def file_shape(self, shapes: Mapping[str, tuple[int, ...]]) -> tuple[int, ...]:
-        """Returns the shape of the whole tensor in the file. ``shapes``: those of the VNode's parameters, which may lack a bias."""
+    def file_shape(self, info: VNodeInfo) -> tuple[int, ...]:
+        """Returns the shape of the whole tensor in the file. ``info``: the VNode, which may lack a bias."""
+        shapes = {spec.name: spec.shape for spec in info.parameters}
         shape = [self.row_count, *shapes.get(self.parts[0][0], ())[1:]]
         if self.share is not None:
             shape[self.share[0]] *= self.share[2]
