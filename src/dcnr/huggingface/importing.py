@@ -223,7 +223,10 @@ def _is_tied(config: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
     if not config.decoder.tied or first is None or second is None:
         return config.decoder.tied
     same = (first.dtype, first.shape) == (second.dtype, second.shape)
-    return same and first.dtype in DTYPES and np.array_equal(first.read(), second.read())
+    if not same or first.dtype not in DTYPES or len(first.shape) != 2:
+        return False
+    # Row by row, because a comparison of whole tables takes a gigabyte.
+    return all(map(np.array_equal, first.read(), second.read()))
 
 
 def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
