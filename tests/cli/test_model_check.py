@@ -108,6 +108,18 @@ def test_a_large_table_and_head_are_converted_in_parts(make, monkeypatch):  # no
     assert max(sizes) == 4800
 
 
+def test_only_the_errors_of_transformers_are_blamed_on_it(make, transformers, monkeypatch):  # noqa: F811
+    def fail(*_, **__):
+        raise KeyError("unknown")
+
+    folder = make(*CASES["llama"])[1]
+    monkeypatch.setattr(Folder, "parameters_of", fail)
+    with pytest.raises(KeyError):
+        checked(folder)
+    monkeypatch.setattr(transformers.AutoConfig, "from_pretrained", fail)
+    assert checked(folder)[1].endswith("Try pip install --upgrade transformers")
+
+
 def test_a_gguf_file_is_refused(transformers, tmp_path):  # noqa: F811
     (tmp_path / "model.gguf").write_bytes(b"GGUF")
     code, message = checked(tmp_path / "model.gguf")

@@ -48,11 +48,8 @@ def check(
         raise Unavailable(f"the check needs torch and transformers ({error.msg}): {install}") from error
     folder, backend = _folder(source, revision, yes), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
     model = read_pretrained(folder, context_most=tokens)
-    try:
-        with progress_bar(in_bytes=False) as progress:
-            results = compare(folder, model, backend, progress or (lambda *_: None))
-    except (ValueError, KeyError, TypeError, AttributeError) as error:  # Usually, transformers is older than the model.
-        raise Unavailable(f"the check cannot run with this transformers: {error}. Try {_INSTALL}") from error
+    with progress_bar(in_bytes=False) as progress:
+        results = compare(folder, model, backend, progress or (lambda *_: None))
     facts = {
         "model": model.origin.get("hub", "a local folder"),
         "revision": model.origin.get("revision", "not known"),

@@ -15,6 +15,7 @@ from jinja2 import TemplateError
 from torch import Tensor
 
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
+from dcnr.errors import Unavailable
 from dcnr.huggingface.importing import Folder
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.compiler import Backend
@@ -54,13 +55,18 @@ def compare(folder: Path, model: Folder, backend: Backend, progress: Progress) -
     network, results = analyse(model.definition), dict.fromkeys(("tokenizer", "chat_template"))
     length, vocabulary = network.vnodes[network.results[0].node_id].outputs[0].shape
     tokens = [position * 7919 % vocabulary for position in range(length)]
-    if model.tokenizer:
-        tokenizer = load_tokenizer(model.tokenizer)
-        theirs = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-        results |= _compare_texts(model, tokenizer, theirs)
+    if tokenizer := model.tokenizer and load_tokenizer(model.tokenizer):
         tokens = (tokenizer.encode_prompt(_PROSE, begins=True) * length)[:length]
     kept = torch.linspace(0, length - 1, min(length, _COMPARED)).round().long()
-    expected = in_transformers.hidden_states(folder, tokens, kept, partial(progress, "transformers"))
+    try:
+        theirs = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False) if tokenizer else None
+        expected = in_transformers.hidden_states(folder, tokens, kept, partial(progress, "transformers"))
+    except (ValueError, KeyError, TypeError, AttributeError) as error:  # Usually, transformers is older than the model.
+        raise Unavailable(
+            f"transformers cannot run the model: {error}. Try pip install --upgrade transformers"
+        ) from error
+    if tokenizer:
+        results |= _compare_texts(model, tokenizer, theirs)
     backend = backend_for(network, backend)
     for path, compute in (("float32", in_dcnr.in_torch), ("int8", partial(in_dcnr.on_kernels, backend))):
         states = in_dcnr.hidden_states(network, model, tokens, kept, compute)
