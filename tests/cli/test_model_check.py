@@ -86,8 +86,9 @@ def test_a_fault_of_the_quantized_weights_alone_fails(make, monkeypatch):  # noq
     monkeypatch.setattr(
         GroupedMatrix, "store", lambda self, at, rows: store(self, at, -rows if self.width == 40 else rows)
     )
-    code, report = checked(make(*CASES["llama"])[1], "--json")
+    code, report = checked(folder := make(*CASES["llama"])[1], "--json")
     assert (code, report["float32"]["passed"], report["int8"]["first_deviation"]) == (1, True, "block 0")
+    assert "FAILED: int8. The import is right" in checked(folder)[1]
 
 
 def test_a_large_table_and_head_are_converted_in_parts(make, monkeypatch):  # noqa: F811

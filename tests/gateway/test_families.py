@@ -74,3 +74,22 @@ async def test_an_effort_is_rounded_to_one_that_the_template_accepts():
         for effort in ("none", "minimal", "medium", "high", "max"):
             await post(session, CHAT, messages=HELLO, reasoning_effort=effort)
     assert model.prompts == ["none", "low", "medium", "xhigh", "xhigh"]
+
+
+@pytest.mark.parametrize(
+    "forced", [{"tools": [TOOL], "tool_choice": "required"}, {"response_format": {"type": "json_object"}}]
+)
+async def test_a_forced_format_excludes_reasoning_with_thinking_off_although_the_prompt_allows_it(forced):
+    """The template of Gemma 4 E2B writes no empty thought into its prompt."""
+    template = GEMMA4.replace("{{ '<|channel>thought\\n<channel|>' if not enable_thinking }}", "")
+    assert template != GEMMA4
+    answer = '<|tool_call>call:weather{zip:<|"|>1<|"|>}<tool_call|>' if "tools" in forced else "{}"
+    model = Scripted(script=[f"<|channel>thought\nHm.\n<channel|>{answer}"] * 2 + [answer], chat_template=template)
+    async with asked(model) as session:
+        found = [
+            (await post(session, CHAT, messages=HELLO, reasoning_effort=effort, **forced))[1]
+            for effort in ("low", "none", "none")
+        ]
+    assert found[0]["choices"][0]["message"]["reasoning"] == "Hm."
+    assert "cannot be constrained" in found[1]["error"]["message"]
+    assert "choices" in found[2]

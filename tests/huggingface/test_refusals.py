@@ -56,7 +56,7 @@ CONFIGURATIONS = {
     "odd heads": ({"head_dim": 5}, "head_dim: found 5, expected an even number"),
     "unknown family": (
         {"model_type": "mamba"},
-        'model_type: found "mamba", expected gpt2, llama, .*: Mamba layers are not supported',
+        'model_type: found "mamba", expected another family: Mamba layers are not supported',
     ),
     "no family": ({"model_type": "left out"}, "model_type: found null, expected gpt2"),
     "activation": ({"hidden_act": "mish"}, 'hidden_act: found "mish", expected gelu, .* or relu'),

@@ -66,7 +66,7 @@ def chat(
     with running_network(network, "this conversation") as address:
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
-        from dcnr.inference.chat.output import has_thinking_switch
+        from dcnr.inference.chat.output import has_thinking_switch, reasoning_markers
         from dcnr.roles.client import connect
 
         with connect(address) as net:
@@ -81,6 +81,8 @@ def chat(
         with _conversation(address, target, settings) as (loop, conversation):
             if not (template := loop.run(conversation.model()).chat_template):
                 warn(f"{target} has no chat template, so it was probably not trained for conversations")
+            elif think and not (has_thinking_switch(template) or reasoning_markers(template, "")):
+                warn(f"--think has no effect, because the chat template of {target} has no thinking mode")
             if sys.stdin.isatty():
                 switch = ". Thinking is off: --think turns it on" * (has_thinking_switch(template) and not think)
                 warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends{switch}")

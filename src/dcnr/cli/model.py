@@ -135,7 +135,9 @@ def show(
                 )
             else:
                 facts = {label.lower(): text for label, text in contributions(provenance).items()}
-                release.print_release(release_info, facts | _lengths(analysed))
+                release.print_release(
+                    release_info, facts | {"parameters": analysed.shown_parameters()} | _lengths(analysed)
+                )
             release.warn_of_old_import(net, release_info.release)
             return
     if json:

@@ -14,14 +14,19 @@ from dcnr.cli.hub import RevisionOption, ask
 from dcnr.cli.options import JsonOption, YesOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_fields, print_json, size
 from dcnr.cli.show.progress import progress_bar
-from dcnr.errors import Unavailable, UsageError
+from dcnr.errors import Unavailable, UnknownName, UsageError
 
 _INSTALL = "pip install --upgrade transformers"
+_ONLY_INT8 = (
+    ". The import is right, because float32 agrees. If the model is sensitive to rounding, use --serve-precision fp16"
+)
 _PARTS = ("tokenizer", "chat_template", "float32", "int8")
 
 
 def check(
-    source: Annotated[str, typer.Argument(metavar="NAME|DIR", help="A model of the hub, or a folder. No GGUF file.")],
+    source: Annotated[
+        str, typer.Argument(metavar="NAME|DIR", help="A model of the hub, or a folder. No GGUF file or release.")
+    ],
     tokens: Annotated[int, typer.Option(min=2, help="Length of the text. Exceed a sliding window to check it.")] = 256,
     revision: RevisionOption = "",
     yes: YesOption = False,
@@ -67,6 +72,7 @@ def check(
         print_json(facts | results | {"passed": not failed})
     else:
         verdict = f"FAILED: {', '.join(failed)}" if failed else "passed"
+        verdict += _ONLY_INT8 * (failed == ["int8"])
         print_fields(facts | {part: _summary(results[part]) for part in _PARTS} | {"verdict": verdict})
     if failed:
         raise typer.Exit(EXIT_FAILURE)
@@ -79,7 +85,12 @@ def _folder(source: str, revision: str, yes: bool) -> Path:
     from dcnr.huggingface.gguf_sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
 
-    found = resolved(locate(source, revision))
+    try:
+        found = resolved(locate(source, revision))
+    except (UnknownName, Unavailable) as error:
+        if "/" in source:
+            raise
+        raise type(error)(f"{error}. A release cannot be checked: name the model that it was imported from") from error
     if isinstance(found, GgufSource) or is_adapter(found):
         kind = "a GGUF model" if isinstance(found, GgufSource) else "a LoRA adapter"
         raise UsageError(f"{source} is {kind}, which cannot be checked: name the safetensors model it was made from")

@@ -100,7 +100,7 @@ async def read_chat(
         raise fields.refused("echo", "only /v1/completions supports it")
     prompt = await read_conversation(fields, model, gateway.limits, name)
     reasoning = reasoning_after(model, prompt)
-    structure = await read_structure(fields, response_format, model, gateway.limits, reasoning)
+    structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
     return await read_generation(
         gateway, fields, model, [prompt.tokens], structure, name=name, max_tokens=None, chat=prompt, logprobs=logprobs
     )

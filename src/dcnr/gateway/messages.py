@@ -12,7 +12,7 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.tools import read_call, template_tools
 from dcnr.inference.chat.conversation import joined_system_messages
-from dcnr.inference.chat.output import REASONING_KEYS
+from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch
 from dcnr.inference.chat.tools import reads_tools, shows_calls
 
 Message = dict[str, Any]
@@ -63,7 +63,9 @@ async def read_conversation(
     prompt = await model.conversation(joined_system_messages(messages), variables)
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
-    return replace(prompt, tokens=prefix + prompt.tokens, continued=bool(variables["continue_final_message"]))
+    thinking = variables.get("enable_thinking") is not False or not has_thinking_switch(model.chat_template)
+    continued = bool(variables["continue_final_message"])
+    return replace(prompt, tokens=prefix + prompt.tokens, continued=continued, thinking=thinking)
 
 
 def _read_variables(fields: Fields, template: str) -> dict[str, Any]:

@@ -36,6 +36,8 @@ class Prompt:
     """Stop strings that keep the model from writing the user's next message."""
     continued: bool = False
     """Whether the completion continues the last message instead of beginning a new one."""
+    thinking: bool = True
+    """False if the request has turned thinking off with the chat template's switch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -70,18 +70,24 @@ def _arguments_schema(tool: Tool, limits: Limits) -> Schema:
 
 
 async def read_structure(
-    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, reasoning: tuple[str, str] | None = None
+    fields: Fields,
+    response_format: Fields,
+    model: TextModel,
+    limits: Limits,
+    reasoning: tuple[str, str] | None = None,
+    thinking: bool = True,
 ) -> Structure:
-    """Parses a request's tools and its ``response_format``. Raises :class:`~dcnr.errors.UsageError`."""
+    """Parses a request's tools and its ``response_format``. Without ``thinking``, a forced format excludes reasoning, which some prompts
+    leave to the model. Raises :class:`~dcnr.errors.UsageError`."""
     if not (fields.get("tools") or fields.get("tool_choice") or response_format.get("type")):
         return Structure(output=OutputFormat(reasoning=reasoning))
     output = OutputFormat(reasoning=reasoning, calls=await model.call_format())
     # Large schemas take a while.
-    return await asyncio.to_thread(_read_structure, fields, response_format, model, limits, output)
+    return await asyncio.to_thread(_read_structure, fields, response_format, model, limits, output, thinking)
 
 
 def _read_structure(
-    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, native: OutputFormat
+    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, native: OutputFormat, thinking: bool
 ) -> Structure:
     """``native``: the model's own formats of reasoning and of calls."""
     schemas = _read_format(response_format, limits)
@@ -107,6 +113,13 @@ def _read_structure(
             call_required=mode != "auto",
             parallel_calls=mode != "named" and fields.flag("parallel_tool_calls", True),
         )
+    if (
+        not thinking
+        and (output.call_required or output.schema is not None)
+        and output.reasoning
+        and output.reasoning[0]
+    ):
+        output = replace(output, reasoning=None)
     grammar = grammar_of(output, model.tokenizer.special) if schemas or 0 < len(chosen) < len(offered) else ""
     return Structure(output=output, schemas=schemas, grammar=grammar, tools=chosen)
 

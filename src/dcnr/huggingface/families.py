@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.huggingface.family import FULL, SLIDING, Family
 from dcnr.huggingface.family_variants import Gemma4, Granite, GraniteHybrid, Ministral3, Qwen3Moe, Qwen35, SmolLM3
 from dcnr.huggingface.fields import THETA, one_of, refusal
-from dcnr.huggingface.wrappers import model_type_of, text_config, unsupported_part
+from dcnr.huggingface.wrappers import WRAPPERS, model_type_of, text_config, unsupported_part
 
 _PATTERN = 6
 """Default sliding-window pattern of Gemma 3: one block in this many has full attention."""
@@ -382,6 +382,7 @@ def family_of(values: Mapping[str, Any]) -> Family:
     if name == "mistral" and "layer_types" in values:  # As in `AutoConfig`.
         name = "ministral"
     if name not in FAMILIES:
-        reason = f": {part} are not supported" if (part := unsupported_part(name)) else ""
-        raise refusal("model_type", values.get("model_type"), one_of(FAMILIES) + reason)
+        part = unsupported_part(name)
+        expected = f"another family: {part} are not supported" if part else one_of([*FAMILIES, *WRAPPERS])
+        raise refusal("model_type", values.get("model_type"), expected)
     return FAMILIES[name]

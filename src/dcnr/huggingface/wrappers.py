@@ -8,7 +8,7 @@ from typing import Any
 
 from dcnr.huggingface.fields import refusal
 
-_WRAPPERS: Mapping[str, Mapping[str, Any]] = {
+WRAPPERS: Mapping[str, Mapping[str, Any]] = {
     # Gemma 3's published configs leave out all values that are the defaults of transformers.
     "gemma3": {"model_type": "gemma3_text", "vocab_size": 262_208, "num_attention_heads": 8},
     "mistral3": {"model_type": "mistral", "tie_word_embeddings": True},
@@ -38,7 +38,7 @@ def model_type_of(values: Mapping[str, Any]) -> str:
 
 def text_config(values: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns the config of the language model in a ``config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` if it lacks one."""
-    if (defaults := _WRAPPERS.get(model_type_of(values))) is None:
+    if (defaults := WRAPPERS.get(model_type_of(values))) is None:
         return values
     text = values.get("text_config")
     if not isinstance(text, Mapping):

@@ -112,7 +112,7 @@ def _targets(given: str | Sequence[str]) -> tuple[str, ...]:
         word = str(name).lower()
         if word not in TARGETS and word not in _PEFT_TARGETS:
             raise UsageError(
-                f"lora_targets: found {name!r:.40}, expected some of {', '.join(TARGETS)}, or peft's names such as q_proj",
+                f"lora_targets: found {name!r:.40}, expected some of {', '.join(TARGETS)}, or peft's names such as q_proj. Experts stay frozen",
                 argument="lora_targets",
             )
         chosen.update(_PEFT_TARGETS.get(word, (word,)))

@@ -329,7 +329,7 @@ def normalise_config(
     for name, value in config.items():
         key = keys.get(name)
         if key is None:
-            expected = nearest(name, tuple(keys))
+            expected = nearest(name, [other for other in keys if other not in config] or tuple(keys))
             problems.append((name, f"unknown config key: found {_shown(name)}, expected {expected}"))
             continue
         if value is None or (key.none and value == "none"):
