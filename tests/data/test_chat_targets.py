@@ -223,8 +223,6 @@ def test_a_prompt_is_that_of_serving_with_its_system_messages_joined(form):
         "add_generation_prompt": True,
         "bos_token": "<s>",
         "eos_token": "</s>",
-        # The form of Qwen3 learns the empty reasoning of this prompt as a part of its answer.
-        **({} if form == "qwen3 with tools" else {"enable_thinking": False}),
     }
     prompt = decoded(load_tokenizer(tokenizer_data(False)), example.tokens[: example.mask.index(True)])
     assert prompt == render(template or PLAIN, variables, 9999)["text"]

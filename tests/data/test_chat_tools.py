@@ -75,17 +75,16 @@ def examples(path, template):
     ids=lambda value: value[:14],
 )
 async def test_every_form_is_trained_after_the_prompts_of_serving(name, template, tmp_path):
-    found = await asyncio.to_thread(examples, saved(tmp_path / name, FILES[name]), template)
+    (example,) = await asyncio.to_thread(examples, saved(tmp_path / name, FILES[name]), template)
     model = Scripted(script=[""], chat_template=template.replace("<|im_end|>", "<|end|>"))
     async with asked(model) as session:
         for length in (1, 4):
-            await post(session, "/v1/chat/completions", messages=OPENAI[:length], tools=TOOLS, reasoning_effort="none")
-    answers = [(example.tokens, start, end) for example in found for start, end in example.answers()]
-    assert len(found) == (2 if template == HERMES else 1), "only the prompts of Hermes have empty reasoning"
-    assert [tokenizer().decode(tokens[:start]) for tokens, start, _ in answers] == model.prompts
+            await post(session, "/v1/chat/completions", messages=OPENAI[:length], tools=TOOLS)
+    answers = list(example.answers())
+    assert [tokenizer().decode(example.tokens[:start]) for start, _ in answers] == model.prompts
     calls = "\n".join(call(one["name"], json.dumps(one["arguments"])) for one in CALLS)
     expected = calls if template == HERMES else f"[TOOL_CALLS]{json.dumps(CALLS)}"
-    assert [tokenizer().decode(tokens[start:end]) for tokens, start, end in answers] == [
+    assert [tokenizer().decode(example.tokens[start:end]) for start, end in answers] == [
         f"{expected}<|end|>",
         "Yes.<|end|>",
     ]

@@ -140,7 +140,7 @@ class Screen:
 def test_ctrl_c_stops_an_answer_and_ctrl_d_ends(local: LocalNetwork) -> None:
     command = ["chat", NAME, *SETTINGS, "--max-tokens", "400"]
     with closing(Screen(command, {"DCNR_NETWORK": local.address})) as screen:
-        screen.until("Ctrl-D ends\\s+> ")
+        screen.until("Ctrl-D ends. Thinking is off: --think turns it on\\s+> ")
         screen.interrupt()
         screen.until(r"Ctrl-C again ends.*\s+> ")
         stopped = False

@@ -91,8 +91,7 @@ def test_training_shows_an_example_and_has_rows_of_the_longest_one(net, run, fil
     length = Manifest.from_bytes(net.dataset("pairs")[1]).chat_length
     for data in (files[1], ["pairs"]):
         done = run("train", "chat", "--data", *data, "--context", 64, "--steps", 1, "--batch-size", 4, "--detach")
-        prompt = "<|im_start|>user\nTwice 0?<|im_end|>\n<|im_start|>assistant\n<think>\n\n</think>\n\n"
-        assert f"example, prompt: {prompt!r}\n" in done.stderr
+        assert "example, prompt: '<|im_start|>user\\nTwice 0?<|im_end|>\\n<|im_start|>assistant\\n'\n" in done.stderr
         assert "example, trained: '0<|im_end|>'\n" in done.stderr
         assert "1 too long, 1 without an answer" in done.stderr
         session = net.session(done.stdout.strip())
@@ -107,8 +106,7 @@ def test_prompts_are_those_of_serving(local, net, release):
     examples = net.chat_examples([{"messages": messages}], release)
     prompts = [list(one.tokens[:start]) for one in examples for start, _ in one.answers()]
     for prompt, count in zip(prompts, (2, 4), strict=True):
-        switch = {"enable_thinking": "<think>" in messages[count]["content"]}
-        body = json.dumps({"model": release, "messages": messages[:count], "chat_template_kwargs": switch}).encode()
+        body = json.dumps({"model": release, "messages": messages[:count]}).encode()
         with urllib.request.urlopen(f"http://{local.gateways[0].address}/tokenize", body) as response:
             assert prompt == json.load(response)["tokens"]
 

@@ -35,11 +35,11 @@ def local(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def net(local, tmp_path_factory):
-    """Has the releases ``chat`` and ``plain``, with 512 positions, rows of 64 tokens, and different chat templates."""
+    """Has the releases ``chat`` and ``plain``, with 512 positions, rows of 48 tokens, and different chat templates."""
     folder = tmp_path_factory.mktemp("models")
     with dcnr.connect(local.address) as client:
         for name, template in (("chat", small_qwen3.TEMPLATE), ("plain", "")):
-            client.add_release(read_pretrained(small_qwen3.write(folder / name, template), context=64), name=name)
+            client.add_release(read_pretrained(small_qwen3.write(folder / name, template), context=48), name=name)
         yield client
 
 
@@ -160,7 +160,7 @@ def test_a_release_with_short_rows_serves_all_its_positions(local, net, run):
     assert "".join(net.generate("chat", "x" * 500, max_tokens=4096))
     with pytest.raises(UsageError, match="maximum context length is 512 tokens"):
         list(net.generate("chat", "x" * 600))
-    assert "512; sessions train on 64 by default" in run("model", "show", "chat").stdout
+    assert "512; sessions train on 48 by default" in run("model", "show", "chat").stdout
 
 
 def test_all_pnodes_take_part_and_a_lost_one_changes_nothing(local, net):
@@ -185,7 +185,7 @@ def test_all_pnodes_take_part_and_a_lost_one_changes_nothing(local, net):
 
 @pytest.mark.trial
 def test_models_take_turns_on_a_pnode_with_memory_for_one(tmp_path):
-    read = read_pretrained(small_qwen3.write(tmp_path / "model", small_qwen3.TEMPLATE), context=64)
+    read = read_pretrained(small_qwen3.write(tmp_path / "model", small_qwen3.TEMPLATE), context=48)
     needs = memory(analyse(read.definition), "float32", LIMITS)
     with (
         LocalNetwork(tmp_path / "network", 1, memory_bytes=needs.fixed + needs.least) as local,

@@ -112,20 +112,15 @@ class ChatTokenizer:
                 yield one
 
     async def _switch_off(self) -> dict[str, bool]:
-        """The variables that turn thinking off, as the chat page does. Qwen3 needs none: after its default prompt, an answer begins with
-        the empty reasoning that this switch would add to the prompt, so one example teaches both forms."""
+        """The variables that turn thinking off, as the chat page does. A template whose switch only appends empty reasoning to its
+        default prompt gets none: Qwen3's answers begin with that block, so one example teaches both forms."""
         template, off = self._chat.chat_template, {"enable_thinking": False}
         if not has_thinking_switch(template):
             return {}
-        asked = {**self._named, "messages": [{"role": "user", "content": "a"}]}
-        answered = {
-            "messages": [*asked["messages"], {"role": "assistant", "content": "b"}],
-            "add_generation_prompt": False,
-        }
-        texts = await self._templates.render_all(template, [asked, asked | off, asked | answered], self._unix_s)
-        default, switched, whole = map(str, texts)
+        asked = {**self._named, "messages": [{"role": "user", "content": "a"}], "add_generation_prompt": True}
+        default, switched = map(str, await self._templates.render_all(template, [asked, asked | off], self._unix_s))
         opens = (reasoning_markers(template, default) or ("",))[0] == ""
-        return {} if whole.startswith(switched) and switched.startswith(default) and not opens else off
+        return {} if switched.startswith(default) and not opens else off
 
     def _shows_tools(self, one: Tokenized, targets: Targets) -> bool:
         """Refuses a conversation with tools or calls that the template would silently leave out. Returns whether it is kept."""

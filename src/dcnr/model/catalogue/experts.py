@@ -82,7 +82,7 @@ def _experts(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Ten
     chosen, shares = route(logits, weights, settings)
     order = chosen.flatten().argsort(stable=True)
     copies = x.unsqueeze(1).expand(-1, top_k, -1).flatten(0, 1)
-    groups = copies.index_select(0, order).split(chosen.flatten().bincount(minlength=count).tolist())
+    groups = copies.index_select(0, order).split(chosen.flatten().cpu().bincount(minlength=count).tolist())
     matrices = (weights[f"{name}.weight"].chunk(count) for name in ("gate", "up", "down"))
     results = [
         feed_forward(lib, settings, group, *own) for group, *own in zip(groups, *matrices, strict=True) if len(group)
