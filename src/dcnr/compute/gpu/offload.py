@@ -252,7 +252,8 @@ class Offload:
         while 2 * size <= self._batch_most(job.task.threads):
             copies = [replace(job) for _ in range(2 * size)]
             try:
-                larger_s = self._run(copies) / len(copies)
+                # The first call with a new shape allocates memory and chooses kernels.
+                larger_s = min(self._run(copies) for _ in range(2)) / len(copies)
             except ComputeError as error:
                 if not _is_out_of_memory(error):
                     raise
