@@ -7,7 +7,7 @@ import json
 import math
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from typing import Any
 
 import numpy as np
@@ -29,12 +29,13 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> by
     """Serializes a batch and its activations. ``engine``: index of the first stage's engine that scheduled it."""
     head: dict[str, Any] = {
         "group": engine,
-        "work": asdict(batch),
+        "work": _fields_of(batch),
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
-    head["work"][_QUERIES] = head["work"].pop("queries")
+    head["work"][_QUERIES] = [_fields_of(query) for query in head["work"].pop("queries")]
     del head["work"]["replicas"]  # A split replica has its processes to itself.
     for query in head["work"][_QUERIES]:
+        query["sampling"] = _fields_of(query["sampling"])
         # A mask has a bit for each token, but most bits are equal.
         query["mask"] = query["mask"] and base64.b64encode(zlib.compress(query["mask"], 1)).decode()
         for name in ("suppressed", "logit_bias", "mask"):
@@ -44,6 +45,11 @@ def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> by
     return b"".join(
         (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(value.tobytes() for value in values.values()))
     )
+
+
+def _fields_of(instance: Any) -> dict[str, Any]:
+    """The fields of a dataclass. ``asdict`` would copy every token of a batch and its queries, on the path of each decoding step."""
+    return {field.name: getattr(instance, field.name) for field in fields(instance)}
 
 
 def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
