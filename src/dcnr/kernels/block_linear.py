@@ -132,7 +132,7 @@ def _has_nibbles(kind: TensorType) -> bool:
 
 def _few(kind: TensorType) -> int:
     """Returns the number of tokens up to which a tile of unpacked weights does not pay."""
-    return 4 if _has_nibbles(kind) else 1
+    return 4 if _has_nibbles(kind) else 2
 
 
 def _add_few_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
@@ -141,20 +141,17 @@ def _add_few_rows(first: PackedBlock, count: Value, x: Array, sums: Array, total
     chunk_bytes, products = ROWS * kind.packed_block_bytes // chunks, scratch(I32, _few(kind), PANEL)
     for index in loop(0, count):
         block = replace(first, index=first.index + index)
-        for height in cases(select(rows > 2, 4, rows), [height for height in (1, 2, 4) if height <= _few(kind)]):
-            lines = [at_most(rows - 1, line) for line in range(height)]
+        for height in cases(rows, range(1, _few(kind) + 1)):
             for line in range(height):
                 products[line].store(0, zeros(I32))
             for chunk in loop(0, chunks):
                 block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
-                inputs = [Array(x[line].address(index * kind.block + chunk * CHUNK), I16, ()) for line in lines]
+                inputs = [Array(x[line].address(index * kind.block + chunk * CHUNK), I16, ()) for line in range(height)]
                 for number in range(CHUNK // kind.group):
                     group = chunk * (CHUNK // kind.group) + number
                     for line, product in enumerate(_group_products(block, chunk, number, inputs)):
                         if kind.zero_point:
-                            product -= (
-                                _sum_of(kind, sums[lines[line]], index, group).cast("fptosi", I32) * kind.zero_point
-                            )
+                            product -= _sum_of(kind, sums[line], index, group).cast("fptosi", I32) * kind.zero_point
                         if kind.subscales:
                             product *= block.subscales(group)
                         products[line].store(0, products[line].load(0, PANEL) + product)
