@@ -94,12 +94,19 @@ def test_the_calls_that_a_template_writes_are_parsed_and_match_the_grammar(famil
         assert END in allowed(matcher_of(output, special, encoded(text)).next_mask(0))
 
 
-@pytest.mark.trial
+def formats():
+    """Each call format with each kind of reasoning. Unusual combinations are long trials."""
+    kinds = {"plain": None, "may think": THINK, "thinks": ("", THINK[1]), "channel": CHANNEL}
+    for calls in (*CALL_FORMATS, PLAIN_CALL):
+        usual = {"json": ("plain", "may think", "thinks"), "tags": ("thinks",), "gemma": ("channel",)}[calls.notation]
+        for kind, reasoning in kinds.items():
+            yield pytest.param(
+                calls, reasoning, id=f"{calls.name}-{kind}", marks=pytest.mark.trial(long=kind not in usual)
+            )
+
+
 @pytest.mark.parametrize("special", [False, True])
-@pytest.mark.parametrize(
-    "reasoning", [None, THINK, ("", THINK[1]), CHANNEL], ids=["plain", "may think", "thinks", "channel"]
-)
-@pytest.mark.parametrize("calls", [*CALL_FORMATS, PLAIN_CALL], ids=lambda one: one.name)
+@pytest.mark.parametrize(("calls", "reasoning"), list(formats()))
 def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special):
     draw = random.Random(0)
     weights = {**dict.fromkeys(b' \n{["', 20), **dict.fromkeys(range(256, END), 20), END: 10}

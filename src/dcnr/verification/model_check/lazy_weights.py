@@ -44,7 +44,7 @@ class LazyWeight(Tensor):
         if func is torch.ops.aten.mm.default and not isinstance(args[0], cls):
             # Products that were kept until the end would lie between the freed chunks, and fragment the heap.
             step, product = max(1, _CHUNK_VALUES // len(args[1])), torch.empty(len(args[0]), args[1].shape[1])
-            for chunk, part in zip(args[1].load().split(step, 1), product.split(step, 1), strict=True):
+            for chunk, part in zip(args[1].load().split(step, 1), torch.split(product, step, 1), strict=True):
                 part.copy_(args[0] @ chunk.float())
             return product
         args, kwargs = tree_map_only(cls, lambda weight: weight.load().float(), (args, kwargs or {}))
