@@ -25,7 +25,8 @@ QWEN3_5 = (
     "{{ '\\n</parameter>\\n' }}{% endfor %}{{ '</function>\\n</tool_call>' }}{% endfor %}{{ '<|im_end|>\\n' }}{% endfor %}"
     "{% if add_generation_prompt %}{{ '<|im_start|>assistant\\n<think>\\n' }}{{ '\\n</think>\\n\\n' if enable_thinking is false }}{% endif %}"
 )
-"""Its prompt opens reasoning, or has an empty one with ``enable_thinking=False``. Answers before the last question lose theirs."""
+"""A chat template of Qwen3.5's form. The generation prompt opens a reasoning block, or has an empty one with ``enable_thinking=False``.
+Answers before the last user message lose their reasoning."""
 
 GEMMA4 = (
     """{% macro write(value) %}{% if value is string %}<|"|>{{ value }}<|"|>{% elif value is mapping %}"""
@@ -63,7 +64,7 @@ SMOLLM3 = (
     "{% for m in messages %}{{ opening if m.role == 'assistant' else '<|im_start|>' + m.role | replace('tool', 'user') + '\\n' }}"
     "{{ m.content.replace('/no_think', '') + '<|im_end|>\\n' }}{% endfor %}{{ opening if add_generation_prompt }}"
 )
-"""It reads tools as ``xml_tools`` and describes their calls, but renders neither the calls nor the reasoning of a message."""
+"""A chat template of SmolLM3's form, which reads tools as ``xml_tools``, and renders neither the calls nor the reasoning of a message."""
 
 MINISTRAL3 = (
     "{{ bos_token }}{% if tools %}{{ tools | tojson }}{% endif %}{% for m in messages %}{% if m.role == 'assistant' %}"
@@ -72,4 +73,4 @@ MINISTRAL3 = (
     "{% for call in m.tool_calls %}[TOOL_CALLS]{{ call.function.name }}[ARGS]{{ call.function.arguments | tojson }}{% endfor %}"
     "{{ eos_token }}{% else %}[INST]{{ m.content }}[/INST]{% endif %}{% endfor %}"
 )
-"""It has no switch for reasoning, and reads that of an earlier answer as a part of its content."""
+"""A chat template of Ministral 3's form, which has no thinking switch, and reads an earlier answer's reasoning from its content."""

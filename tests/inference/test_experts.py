@@ -81,6 +81,15 @@ def test_the_known_answer_holds_with_all_code(target):
     assert known_answer("float32", Backend(target=find_target(target), threads=2), "experts") == FAMILY.known_answer
 
 
+def test_only_the_kernels_compute_a_mixture_in_larger_batches():
+    def max_tokens(graph, target):
+        network, weights = analyse(graph.definition()), weights_of(graph.definition())
+        return Decoder(network, weights, backend=Backend(target=target)).max_tokens
+
+    mixture, dense = model(FAMILY.test_layers), model(lambda graph, x: x)
+    assert [max_tokens(mixture, NATIVE), max_tokens(mixture, None), max_tokens(dense, NATIVE)] == [256, 128, 128]
+
+
 def routed(logits, top_k):
     shares, indexes = np.ones_like(logits), np.zeros((2, len(logits), top_k), np.int64)
     weights, ends = np.zeros((len(logits), top_k), np.float32), np.zeros(logits.shape[1], np.int64)

@@ -102,6 +102,14 @@ def test_a_slow_machine_gives_signs_of_life_while_it_reads_a_prompt(monkeypatch,
     assert sum(process.steps) > 1000
 
 
+def test_a_decoder_with_larger_batches_gets_larger_prefill_chunks(monkeypatch):
+    process = Process(monkeypatch, 1000.0)
+    process.max_tokens = 256
+    with pytest.raises(Over):
+        process.run(ask(1000, 3))
+    assert max(process.steps) == 256
+
+
 @pytest.mark.parametrize(("rows_per_s", "sizes"), [(10.0, [1] * 20), (150.0, [1, 8, 8, 3])])
 def test_fast_tokens_are_sent_together_but_the_first_at_once(monkeypatch, rows_per_s, sizes):
     chunks = []

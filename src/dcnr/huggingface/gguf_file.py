@@ -105,7 +105,9 @@ class GgufModel:
     ) -> None:
         """Like :meth:`write`, but only a LoRA adapter of the model, in float32. ``weights`` returns the parameters of an adapter VNode."""
         if self.architecture in _OLLAMA_ENGINE:
-            self.remarks.append(f"use llama.cpp or --merge: Ollama 0.24 applies no adapter to {self.architecture}")
+            self.remarks.append(
+                f"Ollama 0.24 applies no adapter to {self.architecture}, even with the Modelfile: use llama.cpp or --merge"
+            )
         arrays: dict[str, Array] = {}
         for name, module in adapted_tensors(self._network, self._match, lora, self._mappings):
             if name.startswith("per_layer"):  # llama.cpp would load this adapter, and not apply it.

@@ -25,6 +25,7 @@ from dcnr.kernels.target import find_target
 from dcnr.model.inference_memory import max_context
 from dcnr.model.kv_cache_support import serving_bytes, why_no_kv_cache
 from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.types import CATALOGUE
 from dcnr.model.weight_formats import DEFAULT_FORMAT, WEIGHT_FORMATS
 
 Value = tuple[VNodeId, int]
@@ -85,7 +86,10 @@ class Decoder:
         """Bytes of KV cache per token."""
         tokens = slots * (self.context + PAGE) if kv_tokens is None else kv_tokens
         self.kv_cache = KVCache(slots=slots, context=self.context, tokens=tokens, position_bytes=self.position_bytes)
-        sparse = any(info.node.type == "experts" for info in infos) and self.backend.target is not None
+        sparse = (
+            any(CATALOGUE[info.node.type].active_share(info.settings) < 1 for info in infos)
+            and self.backend.target is not None
+        )
         self.max_tokens = _SPARSE_TOKENS if sparse else MAX_TOKENS
         """Number of tokens that are computed together."""
         compiler = Compiler(
