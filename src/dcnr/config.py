@@ -190,6 +190,14 @@ class Limits:
     """Pause between two rounds of replication to the mirror. It is longer if the store takes long to list."""
     mirror_wait_s: float = 3.0
     """How long a client waits to hear that the mirror has its change."""
+    standby_interval_s: float = 5.0
+    """Pause between two rounds of replication to a standby, whose every listing is a call over the store's uplink."""
+    standby_report_s: float = 2.0
+    """Time for which an orchestrator holds a standby's report, unless a client wants a confirmation."""
+    standby_silence_s: float = 5.0
+    """Time without a reply after which a standby serves by itself. A gateway waits longer for personal keys (``people_stale_s``)."""
+    standby_queue: int = 20_000
+    """Most entries that wait at a standby for the store: at most 640 MiB."""
     ask_peers_s: float = 3.0
     """Time for which an orchestrator whose mirror does not answer waits for PNodes that know of a failover to it."""
     store_open_s: float = 5.0
@@ -203,7 +211,7 @@ class Limits:
     """Longest address; a host name has at most 253 characters."""
     community_interval_s: float = 5.0
     """How often an orchestrator looks in the store for decisions of others about the community: three small reads."""
-    orchestrators_known: int = 8
+    orchestrators_known: int = 16
     """Largest number of orchestrators to which a PNode keeps links. The first one that answers may name many."""
     leave_patience_s: float = 20.0
     """Time for which a PNode waits after SIGTERM for its VNodes to move elsewhere. Many steps and transfers fit in."""

@@ -128,7 +128,9 @@ class OrchestratorPool:
                 status = await self._calls.call(GetStatus())
             if isinstance(status, Status):
                 self._asked_for_others = True
-                self._addresses += [address for address in status.others if address not in self._addresses]
+                # A command on the orchestrator's machine has no credentials for a standby.
+                standbys = [each for one in status.standbys for each in one.direct] if self._toolkit.community else []
+                self._addresses = list(dict.fromkeys((*self._addresses, *status.others, *standbys)))
 
     async def _stream_with_keepalive(self, message: Message) -> AsyncGenerator[Message]:
         """Streams replies with keepalive pings, because a hung process or a sleeping machine does not close its connections. Raises

@@ -61,6 +61,8 @@ class CommitCopied(Event):
 
     session: SessionId
     step: int
+    standby: str = ""
+    """Id of the standby whose mirror it is; '' = the store's own mirror."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,7 +31,8 @@ from dcnr.trust.charter import Charter, Charters
 ADMISSION = "admission"
 PROOF = "proof"
 ORCHESTRATOR, PRODUCER, GOVERNOR, OPERATOR, MEMBER = "orchestrator", "producer", "governor", "operator", "member"
-LOCAL = frozenset({PRODUCER, GOVERNOR, MEMBER})
+STANDBY = "standby"
+LOCAL = frozenset({PRODUCER, GOVERNOR, MEMBER, STANDBY})
 """The roles of a command that runs on the orchestrator's own machine."""
 
 NO_COMMUNITY = "this network has no community: start its orchestrator with --listen and an address that others reach, or with --charter, and without --insecure"
@@ -73,6 +74,9 @@ _GOVERNORS = frozenset(
     }
 )
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
+_STANDBYS = frozenset({"ReportStandby", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
+BALLOT_CALLS = frozenset({"PrepareBallot", "CastBallot"})
+"""RPCs for producers, and for standbys, which can read every ballot anyway."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,6 +142,12 @@ class Community:
         """The keys of the community's orchestrators; none as long as no charter is known."""
         return frozenset(self.charter.orchestrators) if self.charters.versions else frozenset()
 
+    @property
+    def standbys(self) -> dict[PeerId, str]:
+        """The keys of the community's standbys, by peer id."""
+        keys = self.charter.standbys if self.charters.versions else ()
+        return {peer_of(bytes.fromhex(key)): key for key in keys}
+
     # --- who others are -------------------------------------------------------------------------------------
 
     def record(self, signed: m.Signed) -> PeerRecord:
@@ -155,7 +165,7 @@ class Community:
         roles = {ORCHESTRATOR} if name in charter.orchestrators else set[str]()
         if peer == peer_of(key):  # Otherwise a person could take the random id of a PNode of the first release.
             people = (PRODUCER, charter.producers), (GOVERNOR, charter.keys), (OPERATOR, charter.operators)
-            roles |= {role for role, keys in people if name in keys}
+            roles |= {role for role, keys in (*people, (STANDBY, charter.standbys)) if name in keys}
         if roles or any(self._admits(signed, peer, name) for signed in admissions):
             roles.add(MEMBER)
         return frozenset(roles)
@@ -184,7 +194,7 @@ class Community:
     def check_member(self, record: PeerRecord, introduced: m.Introduced) -> None:
         """Raises :class:`Refused` if the peer that has introduced itself with this record is not in the community."""
         roles = self.roles(record.peer, introduced.record.key, introduced.admission)
-        if (ORCHESTRATOR if record.role == "orchestrator" else MEMBER) not in roles:
+        if roles.isdisjoint((ORCHESTRATOR, STANDBY) if record.role == "orchestrator" else (MEMBER,)):
             raise Refused(
                 f"{record.role} {record.peer} is not in the charter of community {self.id[:12]}, or was excluded from it"
             )
@@ -215,8 +225,13 @@ class Community:
             allowed, missing = {MEMBER}, "is for members of the community"
         elif call in _GOVERNORS:
             allowed, missing = {PRODUCER, GOVERNOR}, "is for producers and governors of the community"
+        elif call in _STANDBYS:
+            if STANDBY in caller.roles:
+                return
+            raise Refused(f"{call} is for standbys, and the charter does not name {caller.key.hex()} as one")
         else:
-            allowed, missing = {PRODUCER}, "is for producers of the community"
+            allowed = {PRODUCER, STANDBY} if call in BALLOT_CALLS else {PRODUCER}
+            missing = "is for producers of the community"
         if caller.roles & allowed:
             return
         key = caller.key.hex()

@@ -462,7 +462,7 @@ class Gossip:
         community = self._community
         if community.changes == self._changes:
             return
-        self._changes, self._keys = community.changes, community.orchestrators
+        self._changes, self._keys = community.changes, community.orchestrators.union(community.standbys.values())
         self._orchestrators = {p: k for p, k in self._orchestrators.items() if self._is_chartered(k)}
         for peer in sorted(community.blocked & self._contacts.keys()):
             self._contacts.close(peer, "it was excluded from the community")

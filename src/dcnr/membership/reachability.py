@@ -234,7 +234,7 @@ class ReachabilityFacts:
 def whom_to_ask(orchestrators: Iterable[Sequence[str]], most: int) -> list[str]:
     """Choose where to ask for a dial-back, given the addresses of each orchestrator, the best first: one of each, and one of the other IP
     version, because a peer may be reachable with only one of the two."""
-    orchestrators = list(orchestrators)
+    orchestrators = [each for each in orchestrators if "/" not in each[0]]  # A standby behind a NAT cannot dial back.
     first = [addresses[0] for addresses in orchestrators]
     versions = {address.startswith("[") for address in first}
     other = [a for addresses in orchestrators for a in addresses if a.startswith("[") not in versions][:1]

@@ -70,6 +70,10 @@ class Effects:
         self.community = community
         self.signer = signer
         self.limits = limits
+        self.is_standby = False
+        """Whether this process is a standby, which serves from a mirror and never writes the store's objects."""
+        self.standbys: tuple[m.StandbyState, ...] = ()
+        """The community's standbys, with their addresses."""
         self.now = Instant(0.0)
         self._paused_s = 0.0
         """Total time for which this process was paused since its start."""

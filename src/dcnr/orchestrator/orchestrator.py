@@ -43,6 +43,7 @@ from dcnr.machine import (
     Tick,
 )
 from dcnr.membership.community import NO_COMMUNITY, Community
+from dcnr.membership.discovery import DialTarget
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
@@ -65,17 +66,21 @@ from dcnr.orchestrator.phase import OnPhase
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.orchestrator.requests.clients import Clients
+from dcnr.orchestrator.requests.delivery import deliver
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Author
 from dcnr.session.recipe import FEATURES
+from dcnr.session.standby import StandbysSeen
 
 
 class OrchestratorMachine:
     """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`). ``secret`` signs data tokens (16 to 64 random bytes of this
     start). ``wall_clock`` gives the Unix time; its default, the monotonic time, suits only simulations."""
+
+    is_standby = False
 
     def __init__(
         self,
@@ -112,7 +117,9 @@ class OrchestratorMachine:
             community=community,
             signer=signer,
         )
-        self._effects.on_phase = on_phase
+        self._effects.on_phase, self._effects.is_standby = on_phase, self.is_standby
+        self._changes = 0
+        """The community's change counter when the charter was last checked for a takeover."""
         self._succession = Succession(self._effects, lineage or Lineage(), store)
         self.flows = self._effects.flows.everywhere
         """All running flows: the coroutines of decisions that wait for answers."""
@@ -141,7 +148,7 @@ class OrchestratorMachine:
             self._gossip = Gossip(
                 presence=presence,
                 community=community,
-                sources=(self._leases,),
+                sources=(self._leases, self),
                 registered=lambda peer: self._pnodes.addresses_of(peer),
                 in_use=lambda peer: True,
                 emit=lambda kind, data: self._effects.emit(kind, None, data),
@@ -246,7 +253,10 @@ class OrchestratorMachine:
                     self._sessions.owners[session].failures.state_refused(peer, reason)
             case CommitCopied(session=session, step=step):
                 if session in self._sessions.owners:
-                    self._sessions.owners[session].commits.mirrored = step
+                    self._sessions.owners[session].commits.mirrored[event.standby] = step
+            case StandbysSeen():
+                effects.standbys = event.standbys
+                self._pnodes.tell_others(self._pnodes.others, event.living)
             case StoreContinued():
                 self._succession.end()
             case Shutdown(reason=reason):
@@ -254,6 +264,9 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
+        if effects.community is not None and effects.community.changes != self._changes:
+            self._changes = effects.community.changes
+            self._succession.charter_changed()
         # A Tick comes at each PNode's liveness deadline, so messages need not trigger this check every time.
         if not isinstance(event, Received) or now - self._checked_at >= self.limits.heartbeat_interval_s:
             self._checked_at = now
@@ -287,6 +300,15 @@ class OrchestratorMachine:
     def check_frame(self, peer: PeerId, frame: m.TensorFrame) -> str | None:
         return self._serving.check_frame(frame)
 
+    @property
+    def ready(self) -> bool:
+        """Whether this orchestrator has read its store, and answers requests."""
+        return self._started_at is not None and not self._sessions.reading
+
+    def candidates(self) -> tuple[DialTarget, ...]:
+        """The standbys, as peers for the gossip to dial. One that has taken over then shows its charter."""
+        return tuple(DialTarget(peer=one.peer, addresses=one.direct) for one in self._effects.standbys)
+
     def overview(self) -> Overview:
         return overview(self._sessions.owners.values(), store_stalled=bool(self._leases.store_health.stalled))
 
@@ -298,7 +320,7 @@ class OrchestratorMachine:
 
     def _after_round(self, owned: frozenset[SessionId]) -> None:
         """Called after the leases of all orchestrators have been read."""
-        self._pnodes.tell_others(self._leases.others())
+        self._pnodes.tell_others(self._leases.others(), self._pnodes.standbys)
         if not self._sessions.reading:
             self._sessions.check_owners(owned)
 
@@ -372,6 +394,8 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer() | m.PublishVoteCharter():
                 return await self._govern(message)
+            case m.DeliverQueue():
+                return await self._govern(message)
             case _:
                 return await self._clients.answer(request, message)
 
@@ -409,6 +433,8 @@ class OrchestratorMachine:
                 return operators.list()
             case m.ReportAnswer():
                 return await response_audits.report(message)
+            case m.DeliverQueue() if self._ledger is not None:
+                return await deliver(message, self._effects, self._clients, response_audits, operators, self._ledger)
             case m.ListCredit(entries=entries) if self._ledger is not None:
                 return self._ledger.credit(entries=entries)
             case _:

@@ -47,6 +47,8 @@ class PNodes:
         """Links with PNodes that have not registered yet, because this orchestrator has dialled them."""
         self.others: tuple[str, ...] = ()
         """Addresses of the other orchestrators, as last sent to the PNodes."""
+        self.standbys: tuple[str, ...] = ()
+        """Addresses of the living standbys, as last sent to the PNodes."""
 
     # --- registration and links ------------------------------------------------------------------------------
 
@@ -132,7 +134,7 @@ class PNodes:
         node.pulse.heard_at = self.effects.now
         if self.admissions is not None:
             self.admissions.tell((event.peer,))
-        if self.others or self.sessions.succession.statement:
+        if self.others or self.standbys or self.sessions.succession.statement:
             self._tell_orchestrators(event.peer)
         self._tell_quarantine(event.peer, node)
         node.pulse.down_since = None
@@ -280,7 +282,8 @@ class PNodes:
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
         node.home_problem = message.home_problem[: self.effects.limits.address_characters]
-        for inventory in message.inventory[:1]:
+        has_sessions = not self.effects.is_standby
+        for inventory in message.inventory[:has_sessions]:
             self.homes.heard(peer, node, inventory)
         for restart in message.restart[:1]:
             self._report_restart(peer, node, restart)
@@ -309,7 +312,7 @@ class PNodes:
                 node.foreign_bytes += progress.reserved_bytes
             if owner is not None:
                 owner.reported_by(peer)
-            elif not is_temporary(progress.session) and not self.sessions.reading:
+            elif has_sessions and not is_temporary(progress.session) and not self.sessions.reading:
                 self.sessions.hosted(peer, progress.session)
         if node.foreign_bytes < before:
             self.sessions.place_if_waiting()
@@ -336,16 +339,17 @@ class PNodes:
                 return f"one of its computations has not ended after {progress.task_age_s:.1f} s"
         return ""
 
-    def tell_others(self, addresses: tuple[str, ...]) -> None:
-        """Tell the PNodes where the other orchestrators are."""
-        if addresses != self.others:
-            self.others = addresses
+    def tell_others(self, addresses: tuple[str, ...], standbys: tuple[str, ...]) -> None:
+        """Tell the PNodes where the other orchestrators and the standbys are."""
+        if (addresses, standbys) != (self.others, self.standbys):
+            self.others, self.standbys = addresses, standbys
             for peer, node in self.effects.nodes.items():
                 if node.usable:
                     self._tell_orchestrators(peer)
 
     def _tell_orchestrators(self, peer: PeerId) -> None:
-        self.effects.send(peer, m.Orchestrators(addresses=self.others, continuation=self.sessions.succession.statement))
+        statement = self.sessions.succession.statement
+        self.effects.send(peer, m.Orchestrators(addresses=self.others, continuation=statement, standbys=self.standbys))
 
     def recall(self, message: m.RecallStates) -> m.Recalling:
         """Asks the PNodes to upload states that the store has lost. States are named by their hashes, so anybody may send them."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dcnr.errors import Refused, Unavailable, UnknownName
@@ -61,6 +61,8 @@ class Submissions(LogState):
         """Each person's submissions that are not withdrawn, the oldest first."""
         self.withdrawn: set[str] = set()
         """Ids of deleted texts, including those that were stored but never logged. They cannot be submitted again."""
+        self.queued: dict[str, str] = {}
+        """The ids under which standbys have queued submissions that were logged with another id, or were withdrawn first ('')."""
         self.counts: Counter[str] = Counter()
         """Number of submissions by status."""
         self.approvals = 0
@@ -103,14 +105,19 @@ class Submissions(LogState):
         unchanged = bool(self.versions) and self._changed_at <= min(self.versions[-1].position, position)
         return len(self.versions) + (not unchanged)
 
-    def text_of(self, example: RatedExample, author: str) -> tuple[str, bytes]:
-        """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn."""
+    def text_of(self, example: RatedExample, author: str, retracted: Collection[str] = ()) -> tuple[str, bytes]:
+        """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn.
+        ``retracted``: ids whose withdrawals wait at a standby."""
         attempt = 0
-        while (
-            id := hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
-        ) in self.withdrawn:
+        while True:
+            id = hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
+            if id not in self.withdrawn and id not in retracted:
+                return id, data
             attempt += 1
-        return id, data
+
+    def awaits(self, queued: str) -> bool:
+        """Whether the submission that a standby has queued under this id has neither been logged nor withdrawn by its author."""
+        return queued not in self.by_id and queued not in self.queued
 
     # --- decisions ------------------------------------------------------------------------------------------
 
@@ -126,6 +133,21 @@ class Submissions(LogState):
         if not self.withdrawn.isdisjoint(new):
             raise Unavailable("the examples took too long to be stored: submit them again")
         return {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())} if new else None
+
+    def deliver(self, author: str, texts: Mapping[str, tuple[str, bool]], unix_s: float) -> Entry | None:
+        """Logs stored texts from a standby's queue, each once. ``texts`` has, by its id in the queue, each one's id in the store and
+        whether it has a good answer. The two ids differ if the first was deleted as a text without an entry."""
+        due = {queued: text for queued, text in texts.items() if self.awaits(queued)}
+        entry = self.submit(author, dict(due.values()), unix_s)
+        if renamed := {queued: id for queued, (id, _) in due.items() if id != queued}:
+            return (entry or {"do": "withdraw", "ids": []}) | {"queued": renamed}
+        return entry
+
+    def retract(self, person: str, queued: str) -> Entry | None:
+        """Logs a withdrawal from a standby's queue. If the submission has not arrived, it never will."""
+        if (submission := self.by_id.get(self.queued.get(queued) or queued)) is not None:
+            return self.withdraw([submission.id] * (submission.author == person))
+        return None if queued in self.queued else {"do": "withdraw", "ids": [queued], "queued": {queued: ""}}
 
     def review(self, person: str, id: str, approve: bool) -> Entry | None:
         """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
@@ -171,6 +193,7 @@ class Submissions(LogState):
     # --- entries --------------------------------------------------------------------------------------------
 
     def _apply(self, entry: Entry) -> None:
+        self.queued.update(entry.get("queued", ()))
         match entry["do"]:
             case "require":
                 self.approvals, self._charter = int(entry["approvals"]), int(entry["charter"])

@@ -10,6 +10,11 @@ from dcnr.protocol import messages as m
 
 _OF_PEERS = (m.TensorFrame, m.FrameAck, m.PartData)
 """Message types that any member of the community may send. All others are commands, which only orchestrators may send."""
+_OF_STANDBYS = (
+    *(m.ServeModel, m.EndServing, m.AuditAnswer, m.FetchPiece, m.NotPassed),
+    *(m.Orchestrators, m.CommunityNews, m.Quarantined),
+)
+"""The commands that a standby may send: those that serve releases, and the news that it has copied."""
 
 
 class Authority:
@@ -29,6 +34,8 @@ class Authority:
             return ""
         if peer not in self._orchestrators():
             return "it is not an orchestrator of this community"
+        if self.is_standby(peer) and not isinstance(message, _OF_STANDBYS):
+            return "it is a standby, which may only serve models"
         if not isinstance(message, m.Tickets | m.Withdraw | m.Guard | m.Adopt | m.Contribute) or is_temporary(
             message.session
         ):
@@ -41,6 +48,13 @@ class Authority:
             return f"no orchestrator of the charter has signed entry {epoch} of the log of session {session}"
         self._known[session] = epoch, key
         return ""
+
+    def is_standby(self, peer: PeerId | None) -> bool:
+        return self._community is not None and peer in self._community.standbys
+
+    def store_orchestrators(self) -> list[PeerId]:
+        """Returns the connected orchestrators that are no standbys."""
+        return [peer for peer in self._orchestrators() if not self.is_standby(peer)]
 
     def forbids(self, network: NetworkId, dataset: DatasetId) -> str:
         """Returns why the charter forbids training this model on this dataset; '' = it is allowed, or there is no charter."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from dcnr.config import Limits
@@ -46,6 +46,7 @@ class LinkManager:
         self.away = ""
         """Reason for the last failed attempt to reach an orchestrator."""
         self._links: dict[PeerId, LinkState] = {}
+        self.is_standby: Callable[[PeerId | None], bool] = lambda peer: False
         self._given = frozenset(bootstrap)
         """Addresses from ``--bootstrap``, which are retried forever. Other orchestrators are dialed as long as an orchestrator names them."""
 
@@ -90,13 +91,17 @@ class LinkManager:
         return [p for p in self._bootstrap.values() if p is not None and p in self._links and self._links[p].up]
 
     def known(self) -> tuple[str, ...]:
-        """Returns the addresses of all known orchestrators, connected ones first."""
-        return tuple(sorted(self._bootstrap, key=lambda address: (not self._linked(address), address)))
+        """Returns the direct addresses of all known orchestrators, for commands and the next start: connected ones first, standbys last."""
+        direct = (address for address in self._bootstrap if "/" not in address)
+        return tuple(
+            sorted(direct, key=lambda one: (self.is_standby(self._bootstrap[one]), not self._linked(one), one))
+        )
 
     def linked_addresses(self) -> tuple[str, ...]:
         """Returns the addresses of connected orchestrators, first those that the connections use: an orchestrator may have moved."""
         used = {link.address for link in self._links.values()}
-        return tuple(sorted(filter(self._linked, self._bootstrap), key=lambda address: address not in used))
+        linked = filter(self._linked, self._bootstrap)
+        return tuple(sorted(linked, key=lambda one: (self.is_standby(self._bootstrap[one]), one not in used)))
 
     def missed(self, now: Instant) -> tuple[PeerId, ...]:
         """Returns the peers that have been unreachable for ``link_grace_s`` while a frame waited for them."""

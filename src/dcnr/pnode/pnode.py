@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from dcnr.config import Limits
@@ -142,6 +143,7 @@ class PNodeMachine:
         self._community = community
         self._continuation = Continuation(continuation, "" if community is None else community.id, self._out)
         self._authority = Authority(community, self._links.orchestrators)
+        self._links.is_standby = self._authority.is_standby
         self._processes = ModelProcessManager(
             capabilities.threads,
             MachineGroup(capabilities),
@@ -197,7 +199,7 @@ class PNodeMachine:
         )
         self._hosts.replicas = self._servings
         self._home = HomeCollector(
-            self._hosts, self._contributors, self._weights, self._links.orchestrators, limits, self._out
+            self._hosts, self._contributors, self._weights, self._authority.store_orchestrators, limits, self._out
         )
         self._remembered = b""
         self._gossip: Gossip | None = None
@@ -507,7 +509,7 @@ class PNodeMachine:
             case m.Adopt():
                 self._flows.start(hosts.adopt(peer, message))
             case m.Orchestrators(addresses=addresses):
-                self._links.learn_orchestrators(self._now, peer, addresses)
+                self._links.learn_orchestrators(self._now, peer, (*addresses, *message.standbys))
                 self._remember()
                 if peer in self._links.orchestrators() and self._continuation.heard(message.continuation):
                     self._heartbeat(complete=True)
@@ -591,7 +593,7 @@ class PNodeMachine:
         charters = community.charters
         before = charters.frozen
         try:
-            community.hear(news)
+            community.hear(self._from_standby(community, news) if self._authority.is_standby(peer) else news)
         except DCNRError as error:
             self._out.append(Emit(kind="charter_refused", data={"reason": str(error)}))
         else:
@@ -602,6 +604,13 @@ class PNodeMachine:
             self._out.append(Emit(kind="charter_fork", data={"reason": charters.frozen}))
         self._hosts.void(community.charter.orchestrators)
         self._remember()
+
+    def _from_standby(self, community: Community, news: m.CommunityNews) -> m.CommunityNews:
+        """Returns what counts of a standby's news, which may be stale: it lifts no exclusion, and the store's orchestrators come first."""
+        known = replace(news, blocked=tuple(community.blocked), revoked=tuple(community.revoked), operator_known=False)
+        if self._authority.store_orchestrators():
+            return known
+        return replace(news, blocked=known.blocked + news.blocked, revoked=known.revoked + news.revoked)
 
     def _remember(self) -> None:
         """Persists what the next start needs to find the community without its invite."""

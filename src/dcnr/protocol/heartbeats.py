@@ -57,6 +57,8 @@ class ServingState(Message):
     """The part of ``reserved_bytes`` that the replica gives up if training on an int8 base needs it."""
     base: str = ""
     """Digest of the GGUF base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
+    preemptible: bool = False
+    """Whether only standbys lease the replica, so that the PNode ends it if the store's orchestrator needs its memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,4 +29,5 @@ from dcnr.protocol.releases import *
 from dcnr.protocol.sessions import *
 from dcnr.protocol.shards import *
 from dcnr.protocol.snapshots import *
+from dcnr.protocol.standby import *
 from dcnr.protocol.status import *

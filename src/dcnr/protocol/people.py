@@ -68,6 +68,8 @@ class PersonList(Message):
     """The address for personal links; '' = no gateway has announced one."""
     voting: bool = False
     """Whether a vote is open."""
+    standby_urls: tuple[str, ...] = ()
+    """Addresses of the standbys' gateways."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

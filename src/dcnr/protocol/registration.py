@@ -102,6 +102,8 @@ class Orchestrators(Message):
     addresses: tuple[str, ...]
     continuation: tuple[Signed, ...] = ()
     """Statement that a mirror has replaced the lost store, if so (:mod:`dcnr.session.lineage`). Unsigned without a community."""
+    standbys: tuple[str, ...] = ()
+    """Addresses of the living standbys, also through relays."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from dcnr.protocol.base import Message
 from dcnr.protocol.data_parallel import ContributorState
 from dcnr.protocol.heartbeats import PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
+from dcnr.protocol.standby import StandbyState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +83,8 @@ class Draining(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetStatus(Message):
     mirrored: str = ""
-    """Part of the store (``community`` or ``work``) that the orchestrator briefly waits to be mirrored before it answers."""
+    """Part of the store (``community``, ``people``, ``current`` or ``work``) that the orchestrator briefly waits to be copied to the mirror
+    and the standbys before it answers."""
     peer: PeerId = PeerId("")
     """The calling PNode, if it asks why it is not used."""
 
@@ -120,3 +122,9 @@ class Status(Message):
     """Why sessions do not use the group machines of that PNode."""
     features: tuple[str, ...] = ()
     """Entries of ``dcnr.session.recipe.FEATURES`` that the orchestrator knows; empty up to version 0.3."""
+    standbys: tuple[StandbyState, ...] = ()
+    """The standbys that the charter names. A standby lists itself first."""
+    is_standby: bool = False
+    """Whether a standby has answered. ``others`` then has the addresses of the store's orchestrators."""
+    waits_for: str = ""
+    """At a standby that does not reach the store: whom decisions wait for, in words."""

@@ -122,9 +122,14 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
                 await store.create(charter_key(number), envelope)
         community = _community_of(await _read(store))
     _check_named(community, folder)
-    for decision in await _read(store, decision_key):  # Excluded peers must get no connection from the start.
-        community.decide(decision)
+    await read_exclusions(store, community)
     return community
+
+
+async def read_exclusions(store: Store, community: Community) -> None:
+    """Applies the store's exclusions before a server starts, so that excluded peers get no connection at all."""
+    for decision in await _read(store, decision_key):
+        community.decide(decision)
 
 
 async def has_charter(store: Store) -> bool:
@@ -206,18 +211,26 @@ class Membership:
         self._join_key = invite.join_key
         self._joining = asyncio.Lock()
         self._folder = folder
-        saved = folder.load(_ADMISSION)
-        if saved is not None and not invite.join_key:
-            self.security.admission = (_parse(saved),)
+        self._renew = bool(invite.join_key)
+        """Whether the invite has yet to be shown to an orchestrator: the saved admission may be of one that was revoked."""
+        if (saved := folder.load(_ADMISSION)) is not None:
+            with contextlib.suppress(*[ProtocolError] * self._renew):
+                self.security.admission = (_parse(saved),)
 
     async def join(self, address: str) -> None:
         """Ask an orchestrator for an admission, unless this PNode has one from an orchestrator of the charter. Raises its refusal."""
         async with self._joining:  # Several addresses of the invite are tried at the same time.
-            if any(signed.key.hex() in self.community.orchestrators for signed in self.security.admission):
+            admitted = any(signed.key.hex() in self.community.orchestrators for signed in self.security.admission)
+            if admitted and not self._renew:
                 return
-            async with OrchestratorClient(address, LIMITS, security=self.security) as client:
-                joined: Joined = await client.call(Join(join_key=self._join_key), LIMITS.dial_timeout_s)
-            signed = joined.admission
+            try:
+                async with OrchestratorClient(address, LIMITS, security=self.security) as client:
+                    joined: Joined = await client.call(Join(join_key=self._join_key), LIMITS.dial_timeout_s)
+            except Unavailable:
+                if admitted:  # A standby admits nobody, but accepts the saved admission.
+                    return
+                raise
+            signed, self._renew = joined.admission, False
             parts = "\n".join((signed.body.decode(), signed.key.hex(), signed.signature.hex()))
             self._folder.persist(_ADMISSION, parts.encode())
             self.security.admission = (signed,)

@@ -48,6 +48,7 @@ from dcnr.roles.kernel_process import KernelProcess
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, open_sources, seed_of, stop_on_signals
+from dcnr.roles.state import standby_home
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard
 from dcnr.runtime import children
@@ -144,7 +145,7 @@ class PNodeProcess:
         options, folder, driver, pace = self.options, self.folder, self.driver, self.pace
         self.sink = sink
         folder.weights.limit_bytes = options.cache_limit_bytes
-        folder.weights.nearby = None if store is None else store.root / WEIGHTS
+        folder.weights.nearby = (standby_home() / "store" if store is None else store.root) / WEIGHTS
         servings = self._serving_processes()
         self.hub = hub = await listen_on(
             addresses,
@@ -299,8 +300,11 @@ class PNodeProcess:
             return reply
 
     async def _register_again(self) -> None:
-        for addresses in list(self.orchestrators.values()):
-            await self._send_registration(addresses[0])
+        """Registers at all orchestrators, also if one is away, and then raises the first error."""
+        calls = [self._send_registration(addresses[0]) for addresses in self.orchestrators.values()]
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
 
     def _on_reachability(self, verdict: ReachabilityVerdict) -> None:
         """Saves how other PNodes reach this one for `dcnr doctor`, and tells the volunteer of a change."""

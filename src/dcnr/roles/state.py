@@ -21,3 +21,8 @@ def client_key() -> Path:
 def joined_home() -> Path:
     """The home of the PNode that ``dcnr join`` runs."""
     return state_folder() / "joined"
+
+
+def standby_home() -> Path:
+    """The default home of ``dcnr standby``."""
+    return state_folder() / "standby"

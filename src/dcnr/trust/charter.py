@@ -48,6 +48,8 @@ NUMBER_MOST = 2**53
 """Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
 APPROVALS = 1
 """Default number of approvals that a submitted example needs."""
+STANDBY_HOURS = 72
+"""Default time for which a standby serves after its last complete copy of the store."""
 LIMITS = {
     "parameters": "the parameters of a model",
     "releases": "releases",
@@ -101,10 +103,17 @@ class Charter:
     """Whether a release must win a vote to become the current one."""
     gateway_keys: bool = False
     """Whether gateways need an API key on loopback too. It is set at the founding, and gateways read it from the first version."""
+    standbys: tuple[str, ...] = ()
+    """Keys of the standbys, which copy the whole store and serve from their copies. They decide nothing."""
+    standby_hours: int = STANDBY_HOURS
+    """Time for which a standby serves after its last complete copy of the store."""
+    takeover: int = 0
+    """Unix time at which this version has made a standby the store (:mod:`dcnr.trust.takeover`); 0 = it is another kind of version."""
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
-        return json_bytes(field_values(self, optional=("test", "approvals", "vote", "gateway_keys")))
+        optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
+        return json_bytes(field_values(self, optional=optional))
 
 
 def id_of(payload: bytes) -> str:
@@ -137,7 +146,12 @@ def read_charter(payload: bytes) -> Charter:
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
             vote="vote" in value and _flag(value, "vote"),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
+            standbys=_ids(value, "standbys") if "standbys" in value else (),
+            standby_hours=_number(value, "standby_hours", 1) if "standby_hours" in value else STANDBY_HOURS,
+            takeover=_number(value, "takeover", 0) if "takeover" in value else 0,
         )
+        if both := sorted(set(charter.standbys) & set(charter.orchestrators)):
+            raise ValueError(f"{both[0]} cannot be both an orchestrator and a standby")
         if not charter.threshold <= len(charter.keys) <= KEYS_MOST:
             raise ValueError(
                 f"{charter.threshold} of {len(charter.keys)} governors must sign: expected at most {KEYS_MOST} governors, and not "

@@ -96,6 +96,10 @@ class Auditors:
         """Whether a PNode is trusted or has passed enough audits in a row, so that it is not treated as a newcomer."""
         return self.is_trusted(peer) or self._ledger.is_proven(peer)
 
+    def has_failed(self, peer: PeerId, session: SessionId) -> bool:
+        """Whether the ledger has a failed audit of a PNode's work in a session."""
+        return any(failure.session == session for failure in self._ledger.record(peer).failures)
+
     def took_part(self, session: SessionId) -> set[PeerId]:
         """The PNodes for which the ledger has recorded work in a session."""
         return set(self._ledger.sessions.get(session, ()))

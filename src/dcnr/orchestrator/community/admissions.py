@@ -36,6 +36,7 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
+from dcnr.trust.takeover import replacement_of
 
 CHARTERS = "charter/"
 _INVITES = "community/invites/"
@@ -106,6 +107,12 @@ class Admissions:
         self._ledger = ledger
         self._decisions = SharedLog(effects, decision_key, self._decide, community.decisions)
         self._charters = SharedLog(effects, charter_key, self._adopt, len(community.charters.envelopes))
+        self._logged = set(community.charters.envelopes)
+        """The signed charter versions that the store has. This process also learns of others from the servers to which it connects."""
+        self._applied = community.charters.newest.id, community.charters.frozen
+        """The charter version and the fork of which PNodes and sessions have been told."""
+        if effects.is_standby:  # It may know versions that its mirror lacks.
+            self._charters.known = 0
         self._heard = TokenBuckets(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
         """The machines that are known here to have joined by each invite, in slot order."""
@@ -115,11 +122,16 @@ class Admissions:
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
-        await self._decisions.read()
-        await self._charters.read()
+        await self.refresh()
         if self._ledger is not None:
             self._ledger.synchronize()  # After the charters, because they say whose entries count.
         self._effects.after(self._effects.limits.community_interval_s, self.begin)
+
+    async def refresh(self) -> None:
+        """Reads new exclusions and charters from the store, and stores the charters that other peers have shown."""
+        await self._decisions.read()
+        await self._charters.read()
+        await self._store(tuple)
 
     # --- news -----------------------------------------------------------------------------------------------
 
@@ -139,24 +151,27 @@ class Admissions:
     def _adopt(self, envelope: bytes) -> None:
         """Applies the next charter in the store, and exits if it no longer names this orchestrator."""
         charters = self._community.charters
-        before = charters.newest
+        self._logged.add(envelope)
         try:
-            changed = charters.offer((envelope,))
+            charters.offer((envelope,))
         except DCNRError as error:
             self._effects.emit("charter_refused", None, {"reason": str(error)})
             return
-        if not changed:
+        before, self._applied = self._applied, (charters.newest.id, charters.frozen)
+        if before == self._applied:
             return
         self._community.changes += 1
         if charters.frozen:
             self._effects.emit("charter_fork", None, {"reason": charters.frozen})
         self.tell(self._effects.nodes)
-        if charters.newest is before:
+        if charters.newest.id == before[0]:
             return
         self._effects.emit("charter_adopted", None, {"version": charters.current.version})
         self._changed()
-        signer = self._effects.signer
-        if signer is not None and signer.key.hex() not in charters.current.orchestrators:
+        if (signer := self._effects.signer) is None or self._effects.is_standby:
+            return
+        # After a takeover, `Succession` exits, when it has marked the store.
+        if signer.key.hex() not in charters.current.orchestrators and not replacement_of(charters, signer.key.hex()):
             reason = f"charter {charters.current.version} of the community does not name this orchestrator any more"
             self._effects.out.append(Exit(code=1, reason=reason))
 
@@ -191,9 +206,14 @@ class Admissions:
             await self._store(lambda: self._community.charters.unknown(news.charters))
 
     async def _store(self, missing: Callable[[], tuple[bytes, ...]]) -> None:
-        """Appends the charter versions that ``missing`` returns to the store until there is none. Other orchestrators may do the same."""
-        while envelopes := missing():
-            await self._charters.append(envelopes[0])
+        """Appends the charter versions that ``missing`` returns to the store until there is none. Other orchestrators may do the same.
+        Those that only this process knows come first. A standby only applies them."""
+        charters = self._community.charters
+        while envelopes := [one for one in charters.envelopes if one not in self._logged] or missing():
+            if self._effects.is_standby:
+                self._adopt(envelopes[0])
+            else:
+                await self._charters.append(envelopes[0])
 
     # --- exclusions -----------------------------------------------------------------------------------------
 
@@ -245,9 +265,8 @@ class Admissions:
         until = round(self._effects.unix_s() + message.valid_s)
         value = {"join_key_sha256": sha256_of(join_key.encode()), "until_unix_s": until, "uses": message.uses}
         await self._effects.write(invite_key(invite), json_bytes(value))
-        return m.InviteCreated(
-            invite=invite, join_key=join_key, community=self._community.id, addresses=self._addresses()
-        )
+        addresses = *self._addresses(), *(address for one in self._effects.standbys for address in one.direct)
+        return m.InviteCreated(invite=invite, join_key=join_key, community=self._community.id, addresses=addresses)
 
     async def revoke(self, message: m.RevokeInvite) -> m.InviteRevoked:
         invite = message.invite

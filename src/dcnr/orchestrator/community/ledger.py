@@ -93,7 +93,7 @@ class StoredLedger(Ledger):
     def settle(self, works: Iterable[SettledWork]) -> None:
         """Queues PNodes' work with its audit results for the next ledger entry. Until that is written, only failures take effect here."""
         self._waiting += works
-        if any(work.result == FAILED for work in self._waiting):
+        if self.has_unwritten_failure:
             self._report_changes()
 
     def record(self, peer: PeerId) -> PNodeRecord:
@@ -103,6 +103,10 @@ class StoredLedger(Ledger):
             if (work.peer, work.result) == (peer, FAILED) and not self.has(work):
                 record = self.judged(record, work, int(self._effects.unix_s()))
         return record
+
+    @property
+    def has_unwritten_failure(self) -> bool:
+        return any(work.result == FAILED for work in self._waiting)
 
     def left_s(self, peer: PeerId) -> float:
         """For how much longer a PNode is quarantined."""

@@ -96,6 +96,13 @@ class Operators:
             node.invite = invite if key else ""
             self._judge((peer,))
 
+    async def certifies(self, peer: PeerId) -> bool:
+        """Whether a member is trusted, even if it is not connected."""
+        await self._shared_log.read()
+        key, invite = await self._admissions.member(peer)
+        operators, now_unix_s = self._community.charter.operators, self._effects.unix_s()
+        return bool(key and self._certificates.operator_of(peer, invite, operators, now_unix_s))
+
     def judge(self) -> None:
         """Recomputes which PNodes are trusted: after a certificate or revocation, when one expires, and under a new charter."""
         self._judged_unix_s = self._effects.unix_s()

@@ -6,11 +6,11 @@ Clients report the signed receipts, and only then are responses drawn for an aud
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
-from dcnr.flow import Asked
+from dcnr.flow import Asked, Flow
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.machine import Instant
 from dcnr.membership.identity import peer_of
@@ -22,6 +22,7 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong
@@ -45,6 +46,8 @@ class ResponseAudits:
     def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
         self._effects, self._auditors, self._models = effects, auditors, models
         self._admissions = admissions
+        self.defer: Callable[[Sha256, Sequence[m.Signed], ModelVersion], None] | None = None
+        """At a standby, which cannot quarantine: queues a failed response's id, its receipt with the auditors', and its weights."""
         self._audited: set[Sha256] = set()
         """Ids of the responses whose audits are in progress."""
         self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
@@ -53,12 +56,7 @@ class ResponseAudits:
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
         """Takes a client's report of a receipt, and may start an audit. Raises :class:`ProtocolError` if the PNode has not signed it."""
         effects, signed = self._effects, message.receipt
-        response = ResponseReceipt.from_bytes(signed.body)
-        response.check(signed, effects.verify)
-        if peer_of(signed.key) != response.peer:  # Ids of the first release do not follow from the key.
-            key, _ = await self._admissions.member(response.peer)
-            if key != signed.key.hex():
-                raise ProtocolError(f"PNode {response.peer[:12]} has another key")
+        response = await self._verified(signed)
         served, limits = self._models.served(response.serving), effects.limits
         drawn = int(effects.draw_key(), 16) < limits.response_audit_share * 2**128
         if (
@@ -76,6 +74,34 @@ class ResponseAudits:
             effects.flows.start(self._audit(response, signed, served))
         return m.AnswerReported()
 
+    async def _verified(self, signed: m.Signed) -> ResponseReceipt:
+        """Parses a receipt. Raises :class:`ProtocolError` unless its PNode has signed it."""
+        response = ResponseReceipt.from_bytes(signed.body)
+        response.check(signed, self._effects.verify)
+        if peer_of(signed.key) != response.peer:  # Ids of the first release do not follow from the key.
+            key, _ = await self._admissions.member(response.peer)
+            if key != signed.key.hex():
+                raise ProtocolError(f"PNode {response.peer[:12]} has another key")
+        return response
+
+    async def accept_finding(
+        self, receipts: Sequence[m.Signed], weights: ModelVersion, certifies: Callable[[PeerId], Flow[bool]]
+    ) -> None:
+        """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: its own, and then the auditors'. Raises
+        :class:`ProtocolError` if they do not."""
+        response, results = await self._verified(receipts[0]), dict[PeerId, _Resampled]()
+        for signed in receipts[1 : 1 + AUDITORS_MOST]:
+            auditor = (await self._verified(signed)).peer
+            reply = m.AnswerAudited(answer=response.id, receipt=(signed,))
+            if auditor != response.peer and (result := self._check_reply(response, auditor, reply)) is not None:
+                results[auditor] = result
+        trusted = [auditor for auditor in results if await certifies(auditor)]
+        same_model = weights.id[:FINGERPRINT_DIGITS] == response.serving[:FINGERPRINT_DIGITS]
+        if not same_model or _verdict(response, list(results.values()), trusted.__contains__) != FAILED:
+            raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
+        if not self._auditors.has_failed(response.peer, _session_of(response)):
+            self._accuse(response, receipts[0], _differing(response, results.values()), weights)
+
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
         """Passes an auditor's result, or refusal, to the audit that waits for it."""
         if peer in self._asked and self._asked[peer][0] == message.answer:
@@ -84,14 +110,7 @@ class ResponseAudits:
     async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
         nodes, is_trusted, results = self._effects.nodes, self._auditors.is_trusted, list[_Resampled]()
         asked, doubted = [response.peer], False
-        while not (
-            result := decided(
-                results,
-                lambda each: first_wrong(response, each.receipt) >= 0,
-                lambda each, other: each.receipt.tokens == other.receipt.tokens,
-                lambda each: is_trusted(each.receipt.peer),
-            )
-        ):
+        while not (result := _verdict(response, results, is_trusted)):
             auditor = await self._find_auditor(response, served, asked, disputed=doubted)
             if auditor is None:
                 break
@@ -106,9 +125,10 @@ class ResponseAudits:
                 self._models.reconcile()
         self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
-        if result == FAILED:
-            others = tuple(each.signed for each in results if first_wrong(response, each.receipt) >= 0)
-            evidence = self._accuse(response, signed, others, served.weights)
+        if result == FAILED and self.defer is not None:
+            self.defer(response.id, (signed, *(each.signed for each in results)), served.weights)
+        elif result == FAILED:
+            evidence = self._accuse(response, signed, _differing(response, results), served.weights)
         elif result == PASSED and doubted:
             nodes.trust_again(response.peer)
             self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
@@ -145,7 +165,7 @@ class ResponseAudits:
         evidence = self._auditors.archive.keep_answer(wrong, weights.source.id, size_bytes)
         work = SettledWork(
             peer=response.peer,
-            session=SessionId(f"{SERVING}{response.id[:32]}"),
+            session=_session_of(response),
             instance=Instance(0),
             first=1,
             last=1,
@@ -220,6 +240,25 @@ class ResponseAudits:
         same = receipt.serving_class == response.serving_class and len(receipt.tokens) == len(response.tokens)
         belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, response.id, response.vocabulary)
         return _Resampled(receipt=receipt, signed=signed) if same and belongs else None
+
+
+def _verdict(response: ResponseReceipt, results: Sequence[_Resampled], is_trusted: Callable[[PeerId], bool]) -> str:
+    return decided(
+        results,
+        lambda each: first_wrong(response, each.receipt) >= 0,
+        lambda each, other: each.receipt.tokens == other.receipt.tokens,
+        lambda each: is_trusted(each.receipt.peer),
+    )
+
+
+def _differing(response: ResponseReceipt, results: Iterable[_Resampled]) -> tuple[m.Signed, ...]:
+    """Returns the receipts of the auditors that have sampled other tokens than the response has."""
+    return tuple(each.signed for each in results if first_wrong(response, each.receipt) >= 0)
+
+
+def _session_of(response: ResponseReceipt) -> SessionId:
+    """Returns the id under which the ledger records the audit of a response."""
+    return SessionId(f"{SERVING}{response.id[:32]}")
 
 
 def _serves(node: Node, response: ResponseReceipt) -> bool:

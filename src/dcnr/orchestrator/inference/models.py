@@ -171,6 +171,11 @@ class ServedModels:
                 self._forget_unused(ReplicaSet.end)
                 self.reconcile()
 
+    def end_all(self, error: DCNRError) -> None:
+        """Ends all subscriptions and their replicas."""
+        for subscription in list(self._subscriptions.values()):
+            self._end(subscription, error)
+
     def _end(self, subscription: _Subscription, error: DCNRError) -> None:
         """Ends the subscriptions to a name that no longer exists."""
         self._subscriptions.pop((subscription.name, subscription.precision), None)

@@ -62,11 +62,11 @@ class ReplicaNeeds:
         """The memory that a PNode has for the replica, including a process or packed weights that it would share."""
         if sharing := self.sharing_on(node):
             process_bytes = self.memory.fixed + self.memory.least + sum(state.spare_bytes for state in sharing)
-            return effects.nodes.free_bytes(node, None) + process_bytes
+            return room_on(node, effects, self.serving) + process_bytes
         shares = self.base or (self.format.name == INT8 and not self.lora)
         # Other replicas of the model have other weights.
         mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if shares else 0
-        return effects.nodes.free_bytes(node, None) + mapped
+        return room_on(node, effects, self.serving) + mapped
 
     def longest_on(self, node: Node) -> int:
         """The context length that a PNode's version allows: older ones only serve the model's declared input length."""
@@ -84,6 +84,14 @@ class ReplicaNeeds:
     def context_class(self, context: int) -> int:
         """Ranks a context length, 0 being the model's full one. Those within a factor of two mostly rank equal, so that speed decides."""
         return ((self.memory.longest - 1) // max(context, 1)).bit_length()
+
+
+def room_on(node: Node, effects: Effects, serving: str) -> int:
+    """The memory that a PNode has for the replica ``serving``. The store's orchestrator also gets that of replicas for standbys alone."""
+    others = (state for state in node.servings if state.preemptible and state.serving != serving)
+    return effects.nodes.free_bytes(node, None) + (
+        0 if effects.is_standby else sum(one.reserved_bytes for one in others)
+    )
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:

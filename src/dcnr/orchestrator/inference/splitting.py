@@ -18,7 +18,7 @@ from dcnr.model.positions import declared_length
 from dcnr.model.shared_base import adapter_sizes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, room_on, speeds, unfit
 from dcnr.protocol import messages as m
 
 _TRIED: Final = 16
@@ -233,7 +233,7 @@ def same_stages(
 def _rooms(need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> dict[PeerId, int]:
     """The memory that each suitable PNode has for a stage, without the overhead of its process."""
     return {
-        peer: effects.nodes.free_bytes(node, None) - effects.limits.serving_overhead_bytes
+        peer: room_on(node, effects, need.serving) - effects.limits.serving_overhead_bytes
         for peer, node in effects.nodes.items()
         if node.usable and peer not in failed and not unfit(need, effects, node)
     }

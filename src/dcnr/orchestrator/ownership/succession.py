@@ -11,10 +11,12 @@ from collections.abc import Callable
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId
 from dcnr.machine import Exit
 from dcnr.membership.identity import is_signed, sign
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import STATEMENT, SUPERSEDED, Lineage, refusal, stores_in
 from dcnr.session.log import Entry, Kind
+from dcnr.trust.takeover import replacement_of
 
 LAST_EPOCH = 1 << 48
 """An epoch above that of any log entry, for fencing a session whose log's end may be lost."""
@@ -55,17 +57,30 @@ class Succession:
             ):
                 self.end()
 
-    def end(self) -> None:
-        """Exits because this store's mirror has replaced it, after noting that in the store for later starts, if possible."""
+    def charter_changed(self) -> None:
+        """Exits if a standby has taken over in place of this store."""
+        community, signer = self._effects.community, self._effects.signer
+        if (
+            community is not None
+            and signer is not None
+            and (version := replacement_of(community.charters, signer.key.hex()))
+        ):
+            self.end(
+                f"store {self._store} is not written any more, because a standby has taken over, by {version} of the charter. "
+                "`dcnr join INVITE` and `dcnr standby INVITE`, with a new home, let this machine take part again"
+            )
+
+    def end(self, reason: str = "") -> None:
+        """Exits because a copy has replaced this store, after noting that in the store for later starts, if possible."""
         if self._superseded:
             return
         self._superseded = True
         effects = self._effects
 
         def leave(_: object = None) -> None:
-            effects.out.append(Exit(code=1, reason=refusal(self._store, self.lineage.mirror)))
+            effects.out.append(Exit(code=1, reason=reason or refusal(self._store, self.lineage.mirror)))
 
-        effects.flows.start(effects.write(SUPERSEDED, b"{}"), leave)
+        effects.flows.start(effects.write(SUPERSEDED, json_bytes({"reason": reason} if reason else {})), leave)
         effects.after(effects.limits.answer_within_s, leave)
 
     def withdrawal(self, session: SessionId) -> m.Withdraw:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from dcnr.errors import UnknownName, UsageError
@@ -15,6 +17,7 @@ from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
@@ -23,6 +26,7 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
+from dcnr.session.standby import RETRACT, SUBMIT
 
 
 class People:
@@ -42,7 +46,7 @@ class People:
         self._releases = releases
         self._votes = rule.votes
         self._directory = StoredLog(effects, Directory())
-        self._submissions = StoredSubmissions(effects)
+        self._submissions = QueuedSubmissions(effects) if effects.is_standby else StoredSubmissions(effects)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
@@ -98,6 +102,20 @@ class People:
             case _:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
 
+    async def deliver(self, entries: Sequence[Mapping[str, Any]]) -> None:
+        """Applies the withdrawals and submissions of a standby's queue. The submissions of removed people are dropped."""
+        self._submissions.start_sweeping()
+        for entry in entries:
+            if entry["do"] == RETRACT:
+                await self._submissions.retract(entry["person"], entry["id"])
+        request = itemgetter("unix_s", "person")
+        for (unix_s, person), batch in groupby(
+            sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
+        ):
+            queued = {entry["id"]: entry["example"] for entry in batch}
+            if person in (await self._directory.fresh()).people:
+                await self._submissions.deliver(person, queued, min(unix_s, self._effects.unix_s()))
+
     # --- the directory --------------------------------------------------------------------------------------
 
     async def _person(self, key: str) -> Person:
@@ -111,7 +129,12 @@ class People:
             "named": person.named,
             "community": "" if community is None else community.charter.name,
             "approvals": 0 if community is None else community.charter.approvals,
+            "gateways": list(dict.fromkeys(filter(None, (self._directory.state.url, *self._standby_urls)))),
         }
+
+    @property
+    def _standby_urls(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(standby.url for standby in self._effects.standbys if standby.url))
 
     async def _change(self, message: m.ChangePerson) -> Person:
         log, name, digest = self._directory, message.name, message.key_sha256
@@ -153,7 +176,7 @@ class People:
             for one in people
         )
         voting = bool(people) and (await self._votes.fresh()).running is not None
-        return m.PersonList(people=infos, url=self._directory.state.url, voting=voting)
+        return m.PersonList(people=infos, url=self._directory.state.url, voting=voting, standby_urls=self._standby_urls)
 
     async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
         """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""

@@ -5,7 +5,7 @@ A text is stored before its log entry and deleted after it, and the reply comes 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -41,14 +41,14 @@ class StoredSubmissions:
     async def fresh(self) -> Submissions:
         """Returns the newest state, with the number of approvals that the charter asks for."""
         state = await self.log.fresh()
-        if (community := self._effects.community) is not None:
+        if (community := self._effects.community) is not None and not self._effects.is_standby:
             rule = community.charter.approvals, community.charter.version
             if state.require(*rule) is not None:
                 await self.log.commit(lambda state: state.require(*rule))
         return state
 
     def start_sweeping(self) -> None:
-        if not self._sweeping:
+        if not (self._sweeping or self._effects.is_standby):
             self._sweeping = True
             self._effects.flows.start(self._sweep())
 
@@ -70,13 +70,32 @@ class StoredSubmissions:
         state = await self.fresh()
         texts = [state.text_of(example, person) for example in examples]
         new = {id: data for id, data in texts if id not in state.by_id}
-        if not self._rates.take(person, self._effects.now, len(new)):
-            per_day = self._effects.limits.person_examples_per_day
-            raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
+        self._count(person, len(new))
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
         trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
         await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s()))
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
+
+    def _count(self, person: str, examples: int) -> None:
+        """Applies a person's rate limit to new examples. Raises :class:`NoCapacity`."""
+        if not self._rates.take(person, self._effects.now, examples):
+            per_day = self._effects.limits.person_examples_per_day
+            raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
+
+    async def deliver(self, person: str, queued: Mapping[str, RatedExample], unix_s: float) -> None:
+        """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn."""
+        state = await self.fresh()
+        texts = {id: state.text_of(example, person) for id, example in queued.items() if state.awaits(id)}
+        new = {id: data for id, data in texts.values() if id not in state.by_id}
+        await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
+        logged = {id: (text[0], bool(queued[id].chosen)) for id, text in texts.items()}
+        await self.log.commit(lambda state: state.deliver(person, logged, unix_s))
+
+    async def retract(self, person: str, queued: str) -> None:
+        """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""
+        state = await self.log.commit(lambda state: state.retract(person, queued))
+        if (id := state.queued.get(queued) or queued) in state.withdrawn:
+            await self.withdraw(person, [id] * (id in state.by_id and state.by_id[id].author == person))
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
         """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
@@ -94,11 +113,15 @@ class StoredSubmissions:
 
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
+        await self._effects.write(tombstone_key(id), b"{}")
+        return await self._delete_object(text_key(id))
+
+    async def _delete_object(self, key: str) -> bool:
+        """Deletes an object of the store, and returns whether it is gone."""
         effects, pause_s = self._effects, _DELETE_POLL_S
-        await effects.write(tombstone_key(id), b"{}")
         while pause_s < effects.limits.create_patience_s / 2:
-            effects.out.append(StoreDelete(keys=(text_key(id),)))  # It reports no result.
-            if await effects.read(text_key(id)) is None:
+            effects.out.append(StoreDelete(keys=(key,)))  # It reports no result.
+            if await effects.read(key) is None:
                 return True
             await effects.pause(pause_s)
             pause_s *= 2
@@ -121,8 +144,11 @@ class StoredSubmissions:
 
     # --- listing and reviewing ------------------------------------------------------------------------------
 
+    async def _by_author(self, person: str) -> Mapping[str, Submission]:
+        return (await self.fresh()).by_author.get(person, {})
+
     async def own(self, person: str, before: int) -> dict[str, Any]:
-        own = (await self.fresh()).by_author.get(person, {})
+        own = await self._by_author(person)
         older = (one for one in reversed(own.values()) if not before or one.number < before)
         page = list(islice(older, _PAGE + 1))
         texts = await concurrently(self._effects, self.text, [one.id for one in page[:_PAGE]])

@@ -79,10 +79,10 @@ class Clients:
         self._release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
-        self._people = People(effects, admissions, ledger, self.releases, rule)
+        self.people = People(effects, admissions, ledger, self.releases, rule)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
-        self._targets = InferenceTargets(effects, sessions, self.releases)
+        self.targets = InferenceTargets(effects, sessions, self.releases)
 
     async def _owned(self, name: str) -> Owner:
         """Finds a session that this orchestrator owns, or that nobody does. Raises :class:`NotOwner`, which tells the client the owner."""
@@ -213,20 +213,20 @@ class Clients:
             case m.PromoteSession(session=name, step=step, release=release) if name:
                 return await self._as_owner(name, partial(releases.release, request, step, release, promote=True))
             case m.FreezeCandidate(session=name, step=step, release=release, quota=quota):
-                await self._people.voting.check_opening(quota)
+                await self.people.voting.check_opening(quota)
                 return await self._as_owner(name, partial(releases.release, request, step, release, promote=False))
             case m.ListReleases() | m.PrepareRelease() | m.CreateRelease() | m.PromoteSession():
                 return await releases.answer(request, message)
             case m.RollBackModel() | m.DeleteRelease():
                 return await releases.answer(request, message)
             case m.Generate(target=target):
-                self._serving.generate(request, message, await self._targets.for_generation(target))
+                self._serving.generate(request, message, await self.targets.for_generation(target))
             case m.FollowReplicas():
-                await self._models.follow(request, message, self._targets.for_replicas)
+                await self._models.follow(request, message, self.targets.for_replicas)
             case m.Forward(target=target):
-                self._serving.forward(request, message, await self._targets.for_forward(target))
+                self._serving.forward(request, message, await self.targets.for_forward(target))
             case _ if isinstance(message, m.PeopleRequest):
-                return await self._people.answer(message)
+                return await self.people.answer(message)
             case _:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
         return None

@@ -56,8 +56,8 @@ class Commits:
         """Callback that tells whether audits or rollbacks still need a step's checkpoint, although newer ones are verified."""
         self.held: list[int] = []
         """Steps whose checkpoints must not be deleted, because replicas serve them or they are being copied into a release."""
-        self.mirrored = 0
-        """Step of the checkpoint that is being copied to the store's mirror, and must not be deleted meanwhile; 0 = none."""
+        self.mirrored: dict[str, int] = {}
+        """Step of the checkpoint that each standby, or the store's mirror (''), is copying. It must not be deleted meanwhile; 0 = none."""
         self._log, self._effects, self._id = log, log.effects, log.id
         self._network = network
         self._init = init
@@ -232,7 +232,7 @@ class Commits:
         """The oldest checkpoint that is not being served or copied, if it may be deleted; else ``None``."""
         commits, kept = self._log.state.commits, self._effects.limits.commits_kept
         verified = [c.step for c in commits if c.step in self._verified]
-        oldest = next((commit for commit in commits if commit.step not in (*self.held, self.mirrored)), None)
+        oldest = next((commit for commit in commits if commit.step not in (*self.held, *self.mirrored.values())), None)
         if oldest is None or len(verified) <= kept or oldest.step >= verified[-kept] or self.in_use(oldest.step):
             return None
         return oldest

@@ -31,6 +31,7 @@ from dcnr.protocol import messages as m
 _NOT_NEEDED = "no orchestrator needs it any more"
 _PARSER_SHARE = 1 / 8
 """Share of the memory beyond a replica's minimum that it may reserve for the parsers of grammars."""
+_NO_MEMORY = "the model needs"
 _LEAST_GROWTH = 1.25
 """Factor by which a KV cache must be able to grow to be worth a restart of its replica."""
 
@@ -78,6 +79,8 @@ class _LocalReplica:
     """Whether the serving process was started. Before that, the replica waits for its weights."""
     ending: str = ""
     """The reason why the replica accepts no new requests; '' = it does."""
+    preempted: bool = False
+    """Whether the replica ends because the store's orchestrator needs its memory."""
     restarts: int = 0
     tokens_per_s: float = 0.0
     """Decode speed, as measured when the serving process became ready."""
@@ -113,6 +116,8 @@ class LocalReplicas:
         self._models: dict[str, _LocalReplica] = {}
         self._trained_at = Instant(0.0)
         """The last time at which this PNode had training work."""
+        self._reserved_until = Instant(0.0)
+        """The time until which standbys start no replica, because memory is being freed for the store's orchestrator."""
 
     @property
     def compute(self) -> bool:
@@ -218,6 +223,7 @@ class LocalReplicas:
                 context=0 if model.memory is None else model.memory.context,
                 name=model.message.name,
                 base="" if model.memory is None else model.memory.base,
+                preemptible=self._is_preemptible(model),
             )
             for serving, model in self._models.items()
         )
@@ -232,10 +238,15 @@ class LocalReplicas:
     def serve(self, now: Instant, peer: PeerId, message: m.ServeModel, away: str) -> None:
         """Starts a replica, or renews its lease. ``away``: why this PNode takes nothing new; '' = it does."""
         model = self._models.get(message.serving)
+        standby = self._links.is_standby(peer)
         if model is None:
-            if away:
-                return  # The orchestrators know it.
-            model = self._models[message.serving] = self._admit(peer, message)
+            if away or (standby and now < self._reserved_until):
+                return  # The orchestrators know it, or ask again.
+            model = self._admit(peer, message)
+            if not standby and model.status.reason.startswith(_NO_MEMORY) and self._preempt():
+                self._reserved_until = Instant(now + 3 * self._limits.resend_after_s)
+                return  # The orchestrator repeats its order.
+            self._models[message.serving] = model
             for part in message.parts:
                 if part.host.peer != self._peer:
                     self._links.know(part.host)
@@ -247,6 +258,16 @@ class LocalReplicas:
         model.leases[peer] = Instant(now + message.time_to_live_s)
         before = [token for token in model.tokens.get(peer, ()) if token != message.token]
         model.tokens[peer] = (*before[-1:], message.token)
+
+    def _is_preemptible(self, model: _LocalReplica) -> bool:
+        return model.preempted or (bool(model.leases) and all(map(self._links.is_standby, model.leases)))
+
+    def _preempt(self) -> bool:
+        """Ends the replicas that only standbys need, after their open requests. Returns whether that will free memory."""
+        models = [model for model in self._models.values() if not model.failed and self._is_preemptible(model)]
+        for model in models:
+            model.leases, model.preempted = {}, True
+        return bool(models)
 
     def end(self, peer: PeerId, serving: str) -> None:
         if (model := self._models.get(serving)) is not None:
@@ -305,7 +326,7 @@ class LocalReplicas:
         if least + own_bytes > hosts.free_bytes(packed) + spare and hosts.contributors is not None:
             hosts.contributors.make_room()
         if least + own_bytes > max((free := hosts.free_bytes(packed)) + spare, 0):
-            return f"the model needs {mb(least + own_bytes)}, and {mb(free + spare)} are free"
+            return f"{_NO_MEMORY} {mb(least + own_bytes)}, and {mb(free + spare)} are free"
         if is_new:
             headroom = hosts.headroom_bytes() if hosts.trains_int8() else 0
             self._reserve(memory, max(free - own_bytes - headroom, least))

@@ -106,7 +106,7 @@ class _Walk:
         if key in self._seen:
             return None
         self._seen.add(key)
-        if key.endswith((".safetensors", ".bin")) or key.startswith(layout.EVIDENCE):
+        if key.endswith(layout.LARGE) or key.startswith(layout.EVIDENCE):
             await self._large(key)
             return None
         own = await read(self._store, key)

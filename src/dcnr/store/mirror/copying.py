@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import CorruptObject, NotFound, ProtocolError
+from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
 from dcnr.runtime.ports import Store
 from dcnr.session import release
@@ -101,14 +101,17 @@ class Copier:
             self._mirrored = await self._list(self._mirror)
         withdrawn = layout.withdrawn_texts(keys)
         await self._delete(withdrawn & self.mirrored)
-        for key in layout.roots(keys - self.mirrored - withdrawn):
-            await self._try(key)
-        await self._known_releases()
+        try:
+            for key in layout.roots(keys - self.mirrored - withdrawn):
+                await self._try(key)
+            await self._known_releases()
+        except NoCapacity as error:  # The deletions below may make room.
+            self._problems.append(str(error))
         copies = layout.sessions_in(self.mirrored)
         for session, own in sorted(layout.sessions_in(keys).items()):
             try:
                 await self._session(session, own, copies.get(session, set()))
-            except (Damaged, ProtocolError, NotFound) as error:
+            except (Damaged, ProtocolError, NotFound, NoCapacity) as error:
                 self._sessions.pop(session, None)
                 self._problems.append(f"session {session[:12]}: {error}")
         with suppress(ProtocolError, NotFound):  # Nothing is deleted unless it is known what is still needed.

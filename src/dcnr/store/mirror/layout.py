@@ -23,6 +23,8 @@ SERIES = ("community/ledger/", "community/draws/")
 TRIMMED = (*SERIES, EVIDENCE)
 """Key prefixes under which orchestrators delete the oldest objects."""
 LASTING = (*COMMUNITY, *WORK, people.PREFIX)
+LARGE = (".safetensors", ".bin")
+"""Key suffixes of the objects that may be too large for memory."""
 
 _HASHED = re.compile(
     r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/texts|releases/(?:weights|descriptions))/([0-9a-f]{64})\.\w+"
@@ -107,7 +109,7 @@ def _named(key: str, data: bytes) -> dict[str, bool]:
         made = release.Release.from_bytes(data)
         weights = (release.weights_key(one.sha256) for one in made.weights.values())
         base = (release.description_key(made.base_id),) if made.base_id else ()
-        return dict.fromkeys((*base, definition_key(made.network), *weights, *_tokenizer(made.tokenizer)), True)
+        return dict.fromkeys((*base, definition_key(made.network), *_tokenizer(made.tokenizer), *weights), True)
     if key.startswith("releases/log/"):
         entry = json.loads(data)
         return {release.description_key(entry["release"]): False} if entry["do"] == "add" else {}

@@ -20,15 +20,13 @@ from dcnr.store.mirror.copying import Copier
 OpenStore = Callable[[str, bool], Awaitable[Store]]
 """Callback that opens the store at a URL, and creates it if its second argument is true."""
 
-_LISTING_SHARE = 0.005
-"""Largest share of its time that the mirror's replication spends listing the store's keys. Slow listings lengthen its pauses."""
 _PAUSE_MOST_S = 30.0
 _RELIST_S = 300.0
 _FRESHNESS_S = 60.0
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Lane:
+class Lane:
     """A part of the store that is replicated independently, so that an exclusion does not wait for a large checkpoint or evidence."""
 
     prefixes: tuple[str, ...]
@@ -53,17 +51,19 @@ class Mirror:
     post: Callable[[Event], None]
     unix_s: Callable[[], float]
     tell: Callable[[str], None]
+    listing_share: float = 0.005
+    """Largest share of its time that the replication spends listing the store's keys. Slow listings lengthen its pauses."""
 
     def __post_init__(self) -> None:
-        self._work = _Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
+        self._work = Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
         self._lanes = {
-            "community": _Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,)),
+            "community": Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,)),
             "work": self._work,
-            "people": _Lane(prefixes=(people.PREFIX,)),
+            "people": Lane(prefixes=(people.PREFIX,)),
         }
         self._changed = asyncio.Event()
         self._create = False
-        self._stopped: set[_Lane] = set()
+        self._stopped: set[Lane] = set()
         """The separately mirrored parts of the store whose last round failed, to warn the user once, and say when all have recovered."""
         self._opening: asyncio.Task[Store] | None = None
         self._freshness_written = -_FRESHNESS_S, -1
@@ -80,12 +80,12 @@ class Mirror:
         except StoreUnavailable as error:
             self._stop(self._work, str(error))
 
-    def _stop(self, lane: _Lane, reason: str) -> None:
+    def _stop(self, lane: Lane, reason: str) -> None:
         if not self._stopped:
             self.tell(f"the mirror gets nothing for now: {reason}")
         self._stopped.add(lane)
 
-    def _resume(self, lane: _Lane) -> None:
+    def _resume(self, lane: Lane) -> None:
         if self._stopped == {lane}:
             self.tell("the mirror gets copies again")
         self._stopped.discard(lane)
@@ -118,7 +118,7 @@ class Mirror:
                 if task is not None:
                     task.cancel()
 
-    async def _copy(self, lane: _Lane) -> None:
+    async def _copy(self, lane: Lane) -> None:
         while True:
             try:
                 await self._rounds(lane, await self._opened())
@@ -129,9 +129,9 @@ class Mirror:
                 self._ended(lane, str(error))
             await self._pause(lane, self.limits.mirror_interval_s)
 
-    async def _rounds(self, lane: _Lane, mirror: Store) -> None:
+    async def _rounds(self, lane: Lane, mirror: Store) -> None:
         now = asyncio.get_running_loop().time
-        copier = Copier(self.store, mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits)
+        copier = self._copier(lane, mirror)
         listed_at, before, listing_s = now(), lane.copied_bytes, 0.0
         while True:
             lane.asked.clear()
@@ -142,8 +142,8 @@ class Mirror:
             keys = await copier.listed()
             earlier_s, listing_s = listing_s, now() - began
             # One slow listing only shows that the machine was busy.
-            pause_s = min(min(earlier_s, listing_s) / _LISTING_SHARE, _PAUSE_MOST_S)
-            problems = await copier.round(keys)
+            pause_s = min(min(earlier_s, listing_s) / self.listing_share, _PAUSE_MOST_S)
+            problems = await self._round(lane, copier, keys)
             lane.copied_bytes = before + copier.copied_bytes
             if not problems:
                 lane.complete_at = began
@@ -152,15 +152,21 @@ class Mirror:
             self._resume(lane)
             await self._pause(lane, max(pause_s, self.limits.mirror_interval_s))
 
+    def _copier(self, lane: Lane, mirror: Store) -> Copier:
+        return Copier(self.store, mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits)
+
+    async def _round(self, lane: Lane, copier: Copier, keys: set[str]) -> list[str]:
+        return await copier.round(keys)
+
     def _hold(self, session: SessionId, step: int) -> None:
         self.post(CommitCopied(session=session, step=step))
 
-    def _ended(self, lane: _Lane, problem: str) -> None:
+    def _ended(self, lane: Lane, problem: str) -> None:
         lane.problem = problem
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def _pause(self, lane: _Lane, seconds: float) -> None:
+    async def _pause(self, lane: Lane, seconds: float) -> None:
         """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store."""
         least_s = self.limits.mirror_interval_s / 10
         await asyncio.sleep(least_s)
@@ -178,7 +184,7 @@ class Mirror:
             self._freshness_written = now, state.copied_bytes
             await mirror.put_hint(markers.COPIED, str(int(self.unix_s() - state.behind_s)).encode())
 
-    def state(self, lanes: tuple[_Lane, ...] = ()) -> MirrorState:
+    def state(self, lanes: tuple[Lane, ...] = ()) -> MirrorState:
         lanes = lanes or tuple(self._lanes.values())
         times = [lane.complete_at for lane in lanes if lane.complete_at is not None]
         return MirrorState(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -16,13 +17,15 @@ from dcnr.session.lineage import SUPERSEDED, Lineage, refusal
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.mirror.mirror import Mirror, OpenStore
-from dcnr.store.mirror.objects import exists, first
+from dcnr.store.mirror.objects import first, read
 
 
 async def refuse_if_continued(store: Store, open: OpenStore, limits: Limits) -> bool:
     """Raises :class:`Refused` if the store's mirror was promoted in its place. Returns whether it is certain that it was not."""
     url, stores = await markers.mirror_of(store), await markers.stores_of(store)
-    if await exists(store, SUPERSEDED):
+    if (note := await read(store, SUPERSEDED)) is not None:
+        with suppress(ValueError, TypeError, KeyError):
+            raise Refused(json.loads(note)["reason"])
         raise Refused(refusal(store.url, url))
     if not url:
         return True
@@ -52,6 +55,7 @@ async def begin(
     post: Callable[[Event], None],
     unix_s: Callable[[], float],
     tell: Callable[[str], None],
+    was_standby: bool = False,
 ) -> tuple[Lineage, Mirror | None]:
     """Promote the store if it is a mirror, and prepare its own mirror. ``requested``: a URL, '' = none, ``None`` = the recorded one. ``sure``:
     from :func:`refuse_if_continued`. ``tell`` gets messages for the user. Raises what :meth:`Mirror.reach` does."""
@@ -67,7 +71,7 @@ async def begin(
         except markers.ContinuedElsewhere:
             raise await _superseded(store, url) from None
     lineage = await lineage_of(store, peer, tell)
-    if lineage.continued and requested is None and not url:
+    if lineage.continued and requested is None and not (url or was_standby):
         tell("this store was a mirror, and has none itself: give one with --mirror")
     await markers.remember(store, url)
     return replace(lineage, mirror=url or known, unsure=not sure), mirror

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import DCNRError, Unreachable
+from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.protocol.messages import Message
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, proto_class, to_proto
@@ -85,9 +85,10 @@ class OrchestratorClient:
 
     async def _failed(self, error: grpc.aio.AioRpcError) -> DCNRError:
         """Convert the error of a failed call, and drop the pinned certificate: after a changed certificate the next call identifies the
-        server again, and after no answer the next client does, because a host name may stand for several machines."""
+        server again, and otherwise the next client does. A host name may stand for several machines, and a server that refuses this
+        caller may have a newer charter."""
         failure = status.from_rpc_error(error, self.address)
-        if isinstance(failure, Unreachable):
+        if isinstance(failure, Unreachable | Refused):
             self._channels.forget(self.address)
         if transport.is_other_certificate(failure):
             await self.close()

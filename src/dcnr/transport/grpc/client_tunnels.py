@@ -47,7 +47,10 @@ class ClientTunnels(Tunnels):
         if orchestrator or parse_near(address):
             await self._ask([self._address])
         if orchestrator and not self._address_of(orchestrator):
-            await self._ask((await self._status()).others)
+            status = await self._status()
+            await self._ask(
+                [*status.others, *(each for one in status.standbys[status.is_standby :] for each in one.direct)]
+            )
         return await super().target(address)
 
     def _address_of(self, orchestrator: PeerId) -> str:

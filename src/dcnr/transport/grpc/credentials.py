@@ -21,7 +21,7 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId, Sha256
-from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, Caller, Community, prove
+from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, STANDBY, Caller, Community, prove
 from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
@@ -80,6 +80,8 @@ class Security:
         self.record: Signed | None = None
         """Signed statement of this process's peer id, role and certificate hash, shown to clients; ``None`` without a server."""
         self.route: Callable[[str], Awaitable[str]] = transport.direct
+        self.check_available: Callable[[str], None] = lambda call: None
+        """Raises a :class:`~dcnr.errors.DCNRError` for an authorized call that this process does not serve now."""
         self.signer = signer
         self.peer = peer
         self._limits = limits
@@ -125,6 +127,11 @@ class Security:
         pin = self._pins.get(address)
         if pin is not None:
             self.community.check_member(pin.record, pin.introduced)
+
+    def is_orchestrator(self, address: str) -> bool:
+        """Whether the peer at an address has proven the key of an orchestrator, and not only that of a standby."""
+        pin = self._pins.get(address)
+        return pin is not None and pin.introduced.record.key.hex() in self.community.orchestrators
 
     def _channel(self, target: str, receive_bytes: int, certificate: bytes, http_proxy: str) -> Any:
         credentials = grpc.ssl_channel_credentials(root_certificates=certificate)
@@ -215,6 +222,7 @@ class Security:
         """Authenticate the caller and authorize the call of this name. Raises :class:`Refused` and :class:`ProtocolError`."""
         caller = self.caller(context)
         self.community.check_call(caller, call)
+        self.check_available(call)
         return caller
 
     def check_server(self, address: str, descriptor: Descriptor) -> None:
@@ -230,7 +238,7 @@ class Security:
         """Raises :class:`Refused` if a caller claims to be another peer, or an orchestrator that the charter does not name."""
         if caller.peer not in ("", descriptor.peer):
             raise Refused(f"peer {caller.peer} claims to be {descriptor.role} {descriptor.peer}")
-        if descriptor.role == ORCHESTRATOR and ORCHESTRATOR not in caller.roles:
+        if descriptor.role == ORCHESTRATOR and caller.roles.isdisjoint((ORCHESTRATOR, STANDBY)):
             raise Refused(f"the charter of this community does not name orchestrator {descriptor.peer}")
         self.community.check_version(descriptor)
 

@@ -99,6 +99,9 @@ class Reach:
             # It may be a relay, and other relays may have been away together with it.
             for relay in self._relays.values():
                 relay.retry_at, relay.pause_s = 0.0, self._limits.relay_retry_first_s
+            if all(answer.by != orchestrator for answer in self._facts.answers):
+                # It is a relay for the time when the others are away. The caller first registers there.
+                self._check_at = min(self._check_at, asyncio.get_running_loop().time() + self._limits.dial_timeout_s)
             self._changed.set()
             return
         async with self._lock:

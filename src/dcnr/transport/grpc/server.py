@@ -27,7 +27,7 @@ from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
-from dcnr.protocol.messages import Refusal, Register
+from dcnr.protocol.messages import Refusal, Register, ReportStandby
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -133,7 +133,7 @@ async def serve(
     membership = {} if security is None and calls is None else {"Introduce": _introduce(security)}
     if calls is not None:
         membership |= {"Register": _register(hub, calls), "Join": _join(hub, calls)}
-        methods = {method.name: _call(calls, method) for method in _ORCHESTRATOR.methods}
+        methods = {method.name: _call(calls, method, security) for method in _ORCHESTRATOR.methods}
         handlers.append(_handler(_ORCHESTRATOR, methods, admit))
     if membership:
         # Who asks a server for its identity cannot prove anything to it yet. The others check the caller themselves.
@@ -325,7 +325,8 @@ def _register(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitabl
             peer, addresses = register.descriptor.peer, register.descriptor.addresses
             known = hub.dial_back.confirmed(peer, addresses, context)
             register = replace(register, descriptor=replace(register.descriptor, addresses=known))
-        return _reply(await calls.call(register, local=transport.is_local(context)))
+        # The last hop of a relayed connection begins on this machine.
+        return _reply(await calls.call(register, local=transport.is_local(context) and not hub.tunnels.attached))
 
     return handler
 
@@ -349,9 +350,12 @@ def _join(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[An
     return handler
 
 
-def _call(calls: ClientCalls, method: Any) -> Callable[..., Any]:
-    async def unary(request: Any, _context: Any) -> Any:
-        return _reply(await calls.call(from_proto(request)))
+def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callable[..., Any]:
+    async def unary(request: Any, context: Any) -> Any:
+        message = from_proto(request)
+        if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
+            message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
+        return _reply(await calls.call(message))
 
     async def stream(request: Any) -> AsyncIterator[Any]:
         replies = calls.stream(from_proto(request))

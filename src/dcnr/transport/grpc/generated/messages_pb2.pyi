@@ -358,12 +358,14 @@ class Registered(_message.Message):
     def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., heartbeat_interval_s: _Optional[float] = ..., passes_weights: bool = ...) -> None: ...
 
 class Orchestrators(_message.Message):
-    __slots__ = ("addresses", "continuation")
+    __slots__ = ("addresses", "continuation", "standbys")
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     CONTINUATION_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
     addresses: _containers.RepeatedScalarFieldContainer[str]
     continuation: _containers.RepeatedCompositeFieldContainer[Signed]
-    def __init__(self, addresses: _Optional[_Iterable[str]] = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
+    standbys: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, addresses: _Optional[_Iterable[str]] = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., standbys: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Leave(_message.Message):
     __slots__ = ("reason",)
@@ -390,7 +392,7 @@ class Progress(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., tasks_done: _Optional[int] = ..., task_age_s: _Optional[float] = ..., task_usual_s: _Optional[float] = ..., owner: _Optional[str] = ..., reserved_bytes: _Optional[int] = ...) -> None: ...
 
 class ServingState(_message.Message):
-    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base")
+    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base", "preemptible")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -405,6 +407,7 @@ class ServingState(_message.Message):
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     SPARE_BYTES_FIELD_NUMBER: _ClassVar[int]
     BASE_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
     serving: str
     state: str
     progress: float
@@ -419,7 +422,8 @@ class ServingState(_message.Message):
     context: int
     spare_bytes: int
     base: str
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ...) -> None: ...
+    preemptible: bool
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
 
 class PackedWeights(_message.Message):
     __slots__ = ("user", "network", "size_bytes")
@@ -1546,7 +1550,7 @@ class MirrorState(_message.Message):
     def __init__(self, url: _Optional[str] = ..., behind_s: _Optional[float] = ..., problem: _Optional[str] = ..., copied_bytes: _Optional[int] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1561,6 +1565,9 @@ class Status(_message.Message):
     IDLE_FIELD_NUMBER: _ClassVar[int]
     GROUP_IDLE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    IS_STANDBY_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1575,7 +1582,10 @@ class Status(_message.Message):
     idle: str
     group_idle: str
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    standbys: _containers.RepeatedCompositeFieldContainer[StandbyState]
+    is_standby: bool
+    waits_for: str
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ...) -> None: ...
 
 class Locate(_message.Message):
     __slots__ = ("session", "vnode")
@@ -2708,14 +2718,16 @@ class PersonInfo(_message.Message):
     def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting")
+    __slots__ = ("people", "url", "voting", "standby_urls")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_URLS_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ...) -> None: ...
+    standby_urls: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetProfile(_message.Message):
     __slots__ = ("key",)
@@ -2896,3 +2908,147 @@ class GetProvenance(_message.Message):
     release: str
     promoted_only: bool
     def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
+
+class StandbyState(_message.Message):
+    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed")
+    PEER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_S_FIELD_NUMBER: _ClassVar[int]
+    AGE_S_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    SILENT_S_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    peer: str
+    addresses: _containers.RepeatedScalarFieldContainer[str]
+    url: str
+    behind_s: float
+    age_s: float
+    problem: str
+    waiting: int
+    silent_s: float
+    confirmed: bool
+    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ...) -> None: ...
+
+class HeldCheckpoint(_message.Message):
+    __slots__ = ("session", "step")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    step: int
+    def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
+
+class ReportStandby(_message.Message):
+    __slots__ = ("state", "confirmed", "copying", "wait")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    COPYING_FIELD_NUMBER: _ClassVar[int]
+    WAIT_FIELD_NUMBER: _ClassVar[int]
+    state: StandbyState
+    confirmed: _containers.RepeatedScalarFieldContainer[str]
+    copying: _containers.RepeatedCompositeFieldContainer[HeldCheckpoint]
+    wait: bool
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ...) -> None: ...
+
+class StandbyReported(_message.Message):
+    __slots__ = ("stores", "orchestrators", "standbys", "wanted")
+    STORES_FIELD_NUMBER: _ClassVar[int]
+    ORCHESTRATORS_FIELD_NUMBER: _ClassVar[int]
+    STANDBYS_FIELD_NUMBER: _ClassVar[int]
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    stores: _containers.RepeatedScalarFieldContainer[str]
+    orchestrators: _containers.RepeatedScalarFieldContainer[str]
+    standbys: _containers.RepeatedCompositeFieldContainer[StandbyState]
+    wanted: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, stores: _Optional[_Iterable[str]] = ..., orchestrators: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., wanted: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ListStore(_message.Message):
+    __slots__ = ("store", "prefix", "digest", "buckets", "bucket_count")
+    STORE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    BUCKET_COUNT_FIELD_NUMBER: _ClassVar[int]
+    store: str
+    prefix: str
+    digest: bytes
+    buckets: _containers.RepeatedScalarFieldContainer[int]
+    bucket_count: int
+    def __init__(self, store: _Optional[str] = ..., prefix: _Optional[str] = ..., digest: _Optional[bytes] = ..., buckets: _Optional[_Iterable[int]] = ..., bucket_count: _Optional[int] = ...) -> None: ...
+
+class StoreListing(_message.Message):
+    __slots__ = ("digest", "buckets", "keys")
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    digest: bytes
+    buckets: _containers.RepeatedScalarFieldContainer[bytes]
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, digest: _Optional[bytes] = ..., buckets: _Optional[_Iterable[bytes]] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ReadStore(_message.Message):
+    __slots__ = ("store", "key", "start", "length", "ahead")
+    STORE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    AHEAD_FIELD_NUMBER: _ClassVar[int]
+    store: str
+    key: str
+    start: int
+    length: int
+    ahead: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, store: _Optional[str] = ..., key: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., ahead: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class StoreObject(_message.Message):
+    __slots__ = ("key", "size_bytes", "data")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    size_bytes: int
+    data: bytes
+    def __init__(self, key: _Optional[str] = ..., size_bytes: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class StoreObjects(_message.Message):
+    __slots__ = ("objects",)
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    objects: _containers.RepeatedCompositeFieldContainer[StoreObject]
+    def __init__(self, objects: _Optional[_Iterable[_Union[StoreObject, _Mapping]]] = ...) -> None: ...
+
+class DeliverQueue(_message.Message):
+    __slots__ = ("entries",)
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, entries: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class QueueDelivered(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class InspectStandby(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class StandbyCopy(_message.Message):
+    __slots__ = ("state", "store_answers", "position", "taking_over", "charters")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    STORE_ANSWERS_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TAKING_OVER_FIELD_NUMBER: _ClassVar[int]
+    CHARTERS_FIELD_NUMBER: _ClassVar[int]
+    state: StandbyState
+    store_answers: bool
+    position: _containers.RepeatedScalarFieldContainer[int]
+    taking_over: bool
+    charters: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., store_answers: bool = ..., position: _Optional[_Iterable[int]] = ..., taking_over: bool = ..., charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class TakeOver(_message.Message):
+    __slots__ = ("charters", "catch_up")
+    CHARTERS_FIELD_NUMBER: _ClassVar[int]
+    CATCH_UP_FIELD_NUMBER: _ClassVar[int]
+    charters: _containers.RepeatedScalarFieldContainer[bytes]
+    catch_up: bool
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: bool = ...) -> None: ...

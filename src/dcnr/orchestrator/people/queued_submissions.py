@@ -1,0 +1,102 @@
+"""A standby's submissions and withdrawals, which wait in its queue (:mod:`dcnr.session.standby`) until the store is back."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from operator import attrgetter
+from typing import Any
+
+from dcnr.errors import NoCapacity, StoreUnavailable, UnknownName
+from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import concurrently
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people.examples import RatedExample, check_batch
+from dcnr.people.submissions import Submission, Submissions
+from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
+
+WAITING = "waiting"
+"""The status of a submission in a standby's queue."""
+
+
+class QueuedSubmissions(StoredSubmissions):
+    """The submissions in a standby's mirror together with those in its queue. An entry leaves the queue when the mirror has its outcome,
+    so the queue is always read before the log."""
+
+    def __init__(self, effects: Effects) -> None:
+        super().__init__(effects)
+        self._entries: dict[str, Submission] = {}
+        """Cache of the queued submissions without their texts, by key."""
+
+    async def _queue(self) -> tuple[list[Submission], set[str], Submissions]:
+        """Returns the waiting submissions, oldest first, the ids whose withdrawals wait, and the mirror's newest state."""
+        keys = await self._effects.listed(QUEUE)
+        submitted = [key for key in keys if key.startswith(queue_key(SUBMIT, ""))]
+        entries = {key: self._entries[key] for key in submitted if key in self._entries}
+        unknown = [key for key in submitted if key not in entries]
+        for key, data in zip(unknown, await concurrently(self._effects, self._effects.read, unknown), strict=True):
+            with suppress(ValueError, TypeError, KeyError):  # It was delivered meanwhile, or is damaged.
+                value = json.loads(data or b"")
+                entries[key] = Submission(
+                    id=value["id"],
+                    number=0,
+                    author=value["person"],
+                    unix_s=value["unix_s"],
+                    trains=True,
+                    status=WAITING,
+                )
+        self._entries, state = entries, await self.fresh()
+        retracted = {key.rpartition("/")[2] for key in keys if key.startswith(queue_key(RETRACT, ""))}
+        waiting = (one for one in entries.values() if state.awaits(one.id) and one.id not in retracted)
+        return sorted(waiting, key=attrgetter("unix_s", "id")), retracted, state
+
+    async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
+        check_batch(len(serialized), sum(map(len, serialized)))
+        examples = [RatedExample.from_bytes(data) for data in serialized]
+        effects, (waiting, retracted, state) = self._effects, await self._queue()
+        by_id = {state.text_of(example, person, retracted)[0]: example for example in examples}
+        new = [id for id in by_id if state.awaits(id) and queue_key(SUBMIT, id) not in self._entries]
+        if len(waiting) + len(new) > effects.limits.standby_queue:
+            raise NoCapacity(f"{len(waiting):,} submissions wait here for the community's store: try again later")
+        self._count(person, len(new))
+        entry = {"do": SUBMIT, "person": person, "unix_s": effects.unix_s()}
+
+        async def keep(id: str) -> None:
+            await effects.write(queue_key(SUBMIT, id), json_bytes(entry | {"id": id, "example": by_id[id].to_json()}))
+
+        await concurrently(effects, keep, new)
+        approvals = 0 if effects.community is None else effects.community.charter.approvals
+        return {"submissions": list(by_id), "new": len(new), "approvals": approvals, "waiting": True}
+
+    async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
+        """Queues withdrawals, also of waiting submissions: the store may have those from a call whose reply was lost."""
+        waiting, retracted, state = await self._queue()
+        own = [*state.by_author.get(person, ()), *(one.id for one in waiting if one.author == person)]
+        chosen = [id for id in own if id not in retracted] if ids is None else ids
+        if not {*own, *retracted, *state.withdrawn}.issuperset(chosen):
+            raise UnknownName("you have no such submission")
+
+        async def retract(id: str) -> bool:
+            if id in own:
+                await self._effects.write(
+                    queue_key(RETRACT, id), json_bytes({"do": RETRACT, "person": person, "id": id})
+                )
+            return await self._delete_object(queue_key(SUBMIT, id))
+
+        if not all(await concurrently(self._effects, retract, chosen)):
+            raise StoreUnavailable("the submission is withdrawn, but the standby does not delete its text: try again")
+        return {"withdrawn": len(chosen), "waiting": True}
+
+    async def _by_author(self, person: str) -> Mapping[str, Submission]:
+        waiting, retracted, state = await self._queue()
+        stored = {id: one for id, one in state.by_author.get(person, {}).items() if id not in retracted}
+        numbered = enumerate((one for one in waiting if one.author == person), len(state.all) + 1)
+        return stored | {one.id: replace(one, number=number) for number, one in numbered}
+
+    async def text(self, id: str) -> bytes | None:
+        with suppress(ValueError, TypeError, KeyError):
+            return json_bytes(json.loads(await self._effects.read(queue_key(SUBMIT, id)) or b"")["example"])
+        return await super().text(id)

@@ -1,0 +1,66 @@
+"""Applies the queue that a standby delivers (:mod:`dcnr.session.standby`): people's submissions and withdrawals, and audit findings."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from dcnr.errors import InvalidData, ProtocolError, UnknownName
+from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.community.operators import Operators
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.audits import ResponseAudits
+from dcnr.orchestrator.requests.clients import Clients
+from dcnr.people.examples import RatedExample
+from dcnr.protocol import messages as m
+from dcnr.session.log import signed_from_json
+from dcnr.session.standby import FINDING, RETRACT, SUBMIT
+
+
+async def deliver(
+    message: m.DeliverQueue,
+    effects: Effects,
+    clients: Clients,
+    audits: ResponseAudits,
+    operators: Operators,
+    ledger: StoredLedger,
+) -> m.QueueDelivered:
+    """Applies each entry at most once, and returns when all are durable. An invalid one is reported and dropped, or it would block the queue."""
+    entries = []
+    for data in message.entries:
+        try:
+            entries.append(entry := _parse(data))
+            if entry["do"] == FINDING:
+                await clients.releases.fresh()
+                weights = await clients.targets.for_replicas(
+                    clients.releases.find(entry["release"]).id, entry["precision"]
+                )
+                await audits.accept_finding(entry["receipts"], weights, operators.certifies)
+        except (ProtocolError, UnknownName) as error:
+            effects.emit("queued_entry_refused", None, {"reason": str(error)})
+    await clients.people.deliver(entries)
+    while ledger.has_unwritten_failure:
+        ledger.synchronize()
+        await effects.pause(effects.limits.store_retry_s)
+    return m.QueueDelivered()
+
+
+def _parse(data: bytes) -> dict[str, Any]:
+    """Parses an entry of a queue, and converts its fields. Raises :class:`ProtocolError`."""
+    try:
+        entry = json.loads(data)
+        if entry["do"] == FINDING:
+            first, *others = map(signed_from_json, entry["receipts"])
+            model = {name: str(entry[name]) for name in ("release", "precision")}
+            return {"do": FINDING, "receipts": (first, *others), **model}
+        own = {name: str(entry[name]) for name in ("person", "id")}
+        if entry["do"] == RETRACT:
+            return {"do": RETRACT, **own}
+        return {
+            "do": SUBMIT,
+            "example": RatedExample.from_json(entry["example"]),
+            "unix_s": float(entry["unix_s"]),
+            **own,
+        }
+    except (InvalidData, ValueError, TypeError, KeyError, RecursionError) as error:
+        raise ProtocolError(f"malformed entry of a standby's queue: {error}") from error

@@ -1,0 +1,56 @@
+"""The objects that a standby keeps in its mirror for itself, which are never copied, and the events about standbys.
+
+::
+
+    standby/queue/finding/<id>     an audit that an untrusted PNode has failed: release, precision, receipts
+    standby/queue/retract/<id>     a withdrawal: person, id
+    standby/queue/submit/<id>      a submission: person, id, example, unix_s
+    standby/blocked/<sha256>       a personal key that the standby's operator has blocked
+    standby/releases/<20 digits>   the store's release log up to this entry, whose ``current`` the mirror has
+    standby/known/<peer>           the addresses of a standby; a store has these too
+
+An entry of the queue is a JSON object whose field ``do`` is its kind. Entries are delivered in the order of their keys, so withdrawals come
+before submissions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from dcnr.machine import Event
+from dcnr.protocol.standby import StandbyState
+
+PREFIX = "standby/"
+QUEUE = f"{PREFIX}queue/"
+BLOCKED = f"{PREFIX}blocked/"
+RELEASE_LOG = f"{PREFIX}releases/"
+KNOWN = f"{PREFIX}known/"
+FINDING, RETRACT, SUBMIT = "finding", "retract", "submit"
+
+
+def queue_key(kind: str, id: str) -> str:
+    return f"{QUEUE}{kind}/{id}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbysSeen(Event):
+    """The standbys, their addresses or their liveness have changed. ``living``: the addresses of those that report."""
+
+    standbys: tuple[StandbyState, ...]
+    living: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreSeen(Event):
+    """A standby has found or lost its store, whose orchestrators are at ``addresses``."""
+
+    addresses: tuple[str, ...]
+    answers: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorCompleted(Event):
+    """A standby's mirror has the charter, members, people and ``current`` as the store with this id had them ``age_s`` ago."""
+
+    store: str
+    age_s: float

@@ -1,0 +1,144 @@
+"""Routes the calls of a standby's clients: to the store's orchestrator while it answers, and otherwise to the standby's state machine."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
+
+from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, StoreUnavailable, Unavailable
+from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
+from dcnr.people.directory import key_sha256
+from dcnr.protocol import messages as m
+from dcnr.runtime.ports import ClientCalls
+from dcnr.session.standby import BLOCKED, QUEUE
+from dcnr.store.standby.follower import Follower, StoreLink
+from dcnr.store.standby.source import Source
+from dcnr.store.standby.takeover import Takeover
+
+_FORWARDED = (MEMBER_CALLS | BALLOT_CALLS) - {"Register", "GetStatus"}
+"""The unary calls that a standby makes in its own name for its clients."""
+_QUEUED = m.SubmitExamples | m.WithdrawExamples | m.ListSubmissions
+_STORE, _OWN = "store", "own"
+_Updates = asyncio.Queue[tuple[str, m.Message | None]]
+"""Updates of a model's replicas, each with its origin; ``None`` = the origin has stopped sending them."""
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class StandbyCalls:
+    """The :class:`~dcnr.runtime.ports.ClientCalls` of a standby. ``machine`` are those of its state machine."""
+
+    machine: ClientCalls
+    follower: Follower
+    takeover: Takeover
+
+    async def call(self, message: m.Message, *, local: bool = False) -> m.Message:
+        follower = self.follower
+        match message:
+            case m.ReportStandby():
+                follower.standbys.heard(replace(message.state, silent_s=0.0))
+                await asyncio.sleep(follower.limits.standby_report_s * message.wait)
+                return m.StandbyReported(stores=(), orchestrators=(), standbys=(follower.state(),))
+            case m.ListStore() | m.ReadStore() if follower.source is not None:
+                return await Source(follower.served, follower.source.stores[-1]).answer(message)
+            case m.InspectStandby():
+                return await self.takeover.inspect()
+            case m.TakeOver():
+                return await self.takeover.take_over(message)
+            case m.GetStatus():
+                return await self._status(message)
+            case m.ReportAnswer():  # Only the orchestrator that has placed a replica audits it.
+                await self.machine.call(message)
+        if not isinstance(message, m.PeopleRequest):
+            return await self._routed(message, local)
+        blocked = {key.removeprefix(BLOCKED) for key in await follower.mirror.list(BLOCKED)}
+        if key_sha256(getattr(message, "key", "")) in blocked:
+            raise NotAdmitted("the operator of this standby has blocked this personal key")
+        reply = await self._routed(message, local)
+        if isinstance(reply, m.PersonList):
+            return replace(reply, people=tuple(one for one in reply.people if one.key_sha256 not in blocked))
+        if isinstance(message, m.GetProfile) and isinstance(reply, m.Document):
+            status = await self.machine.call(m.GetStatus())
+            waits_for = status.waits_for if isinstance(status, m.Status) else ""
+            return m.Document(json=json.dumps(json.loads(reply.json) | {"waits_for": waits_for}).encode())
+        return reply
+
+    async def _routed(self, message: m.Message, local: bool) -> m.Message:
+        # While entries wait, the store does not know all submissions, and later withdrawals must not overtake them.
+        queued = isinstance(message, _QUEUED) and await self.follower.mirror.list(QUEUE)
+        if type(message).__name__ in _FORWARDED and not queued:
+            try:
+                reply: m.Message = await self.follower.call(message)
+                return reply
+            except (Unavailable, StoreUnavailable) as error:
+                if isinstance(error, NoCapacity):
+                    raise
+        return await self.machine.call(message, local=local)
+
+    async def _status(self, message: m.GetStatus) -> m.Message:
+        follower, reply = self.follower, await self.machine.call(message)
+        states = (follower.state(), *follower.others())
+        with suppress(Unavailable):
+            if message.mirrored:
+                known = (await follower.call(message)).standbys
+                states = tuple(sorted(known, key=lambda state: state.peer != follower.peer))
+        return replace(reply, standbys=states) if isinstance(reply, m.Status) else reply
+
+    def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
+        return self._replicas(message) if isinstance(message, m.FollowReplicas) else self.machine.stream(message)
+
+    async def _replicas(self, request: m.FollowReplicas) -> AsyncGenerator[m.Message]:
+        """Streams the replicas that the store's orchestrator has placed. While it has none, the standby places its own. The store's last
+        ones still count until then, because they serve until their leases expire."""
+        updates: _Updates = asyncio.Queue()
+        from_store, own = asyncio.create_task(self._from_store(request, updates)), None
+        newest: dict[str, m.Replicas] = {}
+        shown, store_serves = "", False
+        try:
+            if self.follower.link is None:
+                updates.put_nowait((_STORE, None))
+            while True:
+                origin, update = await updates.get()
+                if isinstance(update, m.Refusal) and (origin == _STORE or self.follower.link is None):
+                    yield update
+                    return
+                if origin == _STORE:
+                    store_serves = isinstance(update, m.Replicas) and bool(update.replicas)
+                    if own is not None and (store_serves or own.done()):
+                        own.cancel()
+                        own, _ = None, newest.pop(_OWN, None)
+                    if own is None and not store_serves:
+                        own = asyncio.create_task(_pump(_OWN, self.machine.stream(request), updates))
+                if not isinstance(update, m.Replicas) or (origin == _OWN and own is None):
+                    continue
+                before = update if update.definition else newest.get(origin, update)
+                newest[origin] = replace(update, definition=before.definition, description=before.description)
+                best = max(newest, key=lambda each: (bool(newest[each].replicas), (each == _STORE) == store_serves))
+                if best == origin or best != shown:
+                    yield (
+                        update if best == shown else newest[best]
+                    )  # The definition is only sent when it may have changed.
+                    shown = best
+        finally:
+            for task in filter(None, (from_store, own)):
+                task.cancel()
+
+    async def _from_store(self, request: m.FollowReplicas, updates: _Updates) -> None:
+        while True:
+            link: StoreLink = await self.follower.next_link()
+            try:
+                await link.during(_pump(_STORE, link.connection.stream(request), updates))
+            except (Unavailable, StoreUnavailable):
+                pass
+            except DCNRError as error:
+                updates.put_nowait((_STORE, m.Refusal(kind=type(error).__name__, reason=str(error))))
+            updates.put_nowait((_STORE, None))
+            await asyncio.sleep(self.follower.limits.redial_most_s)
+
+
+async def _pump(origin: str, stream: AsyncIterator[m.Message], updates: _Updates) -> None:
+    async with aclosing(stream):  # type: ignore[type-var]
+        async for update in stream:
+            updates.put_nowait((origin, update))

@@ -1,0 +1,289 @@
+"""A standby's side of its store: finds an orchestrator, reports to it, replicates the store, and delivers the queue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, Protocol, TypeVar
+
+from dcnr.config import Limits
+from dcnr.dataservice.pacer import Pacer
+from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.ids import PeerId
+from dcnr.machine import CommitCopied, Event
+from dcnr.protocol import messages as m
+from dcnr.runtime.ports import Store
+from dcnr.session.standby import QUEUE, MirrorCompleted, StoreSeen
+from dcnr.store.mirror import markers
+from dcnr.store.standby import history, queue
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.replication import Replication, Turn
+from dcnr.store.standby.reports import Standbys
+from dcnr.store.standby.served import ServedMirror
+
+T = TypeVar("T")
+
+_ROUND_S = 1.0
+"""Pause before an address is tried again, and between two looks at the queue."""
+_LISTING_SHARE = 0.05
+"""Ten times that of a local mirror, because most of a remote listing's time is its round trip."""
+
+
+class Connection(Protocol):
+    """A client of the orchestrator or standby at one address. Its calls raise :class:`DCNRError`."""
+
+    async def call(self, message: m.Message, timeout_s: float | None = None) -> Any: ...
+
+    def stream(self, message: m.Message) -> AsyncGenerator[Any, None]: ...
+
+    async def close(self) -> None: ...
+
+
+class Host(Protocol):
+    """The process in which a :class:`Follower` runs."""
+
+    def connect(self, address: str) -> Connection: ...
+
+    def is_orchestrator(self, address: str) -> bool:
+        """Whether the peer that has just answered at an address has the key of an orchestrator."""
+
+    async def met(self, address: str) -> None:
+        """Called when an orchestrator or a standby answers again, at which the process can test its reachability."""
+
+    def own_state(self) -> m.StandbyState:
+        """Returns the standby's id, addresses, gateway and the age of its copy."""
+
+    def reader(self, remote: RemoteStore, lane: str) -> Store:
+        """Returns the store from which a lane of the replication reads."""
+
+    def post(self, event: Event) -> None: ...
+
+    def tell(self, sentence: str) -> None: ...
+
+    def restart(self) -> None:
+        """Ends the state machine and the follower, and starts new ones, because the mirror must be copied anew."""
+
+
+@dataclass(slots=True, eq=False)
+class StoreLink:
+    """The connection to an orchestrator of the store, for as long as it answers the reports."""
+
+    connection: Connection
+    lost: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def during(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs ``work``. Raises :class:`Unreachable` when the link is lost first: a frozen process keeps its connections open."""
+        task, lost = asyncio.ensure_future(work), asyncio.ensure_future(self.lost.wait())
+        try:
+            await asyncio.wait({task, lost}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            lost.cancel()
+            task.cancel()
+            await asyncio.wait({task})
+        if task.cancelled():
+            raise Unreachable("the store's orchestrator has stopped answering")
+        return task.result()
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class Follower:
+    """Follows the store whose orchestrators are at ``addresses``. ``source``: the store that ``mirror`` copies; ``None`` = none yet."""
+
+    host: Host
+    peer: PeerId
+    mirror: Store
+    served: ServedMirror
+    source: markers.PrimaryStore | None
+    addresses: tuple[str, ...]
+    standbys: Standbys
+    limits: Limits
+    pacer: Pacer
+    unix_s: Callable[[], float]
+    diverged: str = ""
+    """Why the store that answers is not followed: it lacks history that this standby has."""
+
+    def __post_init__(self) -> None:
+        self._links: dict[str, StoreLink] = {}
+        self._linked, self._claimed = asyncio.Event(), asyncio.Event()
+        self._replication: Replication | None = None
+        self._copying: dict[str, m.HeldCheckpoint] = {}
+        self._served_at: float | None = None
+        self._seen: StoreSeen | None = None
+        self._waiting = 0
+
+    @property
+    def link(self) -> StoreLink | None:
+        return next(iter(self._links.values()), None)
+
+    async def next_link(self) -> StoreLink:
+        while (link := self.link) is None:
+            await self._linked.wait()
+        return link
+
+    async def call(self, message: m.Message) -> Any:
+        """Calls the store's orchestrator. Raises its errors, and :class:`Unreachable`."""
+        if (link := self.link) is None:
+            raise Unreachable(self.diverged or "the store does not answer")
+        return await link.during(link.connection.call(message))
+
+    @asynccontextmanager
+    async def connected(self, address: str) -> AsyncIterator[Connection]:
+        connection = self.host.connect(address)
+        try:
+            yield connection
+        finally:
+            await connection.close()
+
+    def state(self) -> m.StandbyState:
+        state = replace(self.host.own_state(), waiting=self._waiting, problem=self.diverged, silent_s=0.0)
+        if self._replication is None:
+            return state
+        copied = self._replication.state()
+        return replace(state, behind_s=copied.behind_s, problem=self.diverged or copied.problem)
+
+    def others(self) -> list[m.StandbyState]:
+        return [state for state in self.standbys.states() if state.peer != self.peer]
+
+    async def run(self) -> None:
+        """Runs until it is canceled."""
+        self._publish()
+        async with asyncio.TaskGroup() as tasks:
+            for work in (self._replicate(), self._deliver(), self.standbys.run()):
+                tasks.create_task(work)
+            following: dict[str, asyncio.Task[None]] = {}
+            while True:
+                # Another standby is watched too, because it may become the store.
+                known = dict.fromkeys((*self.addresses, *(each for one in self.others() for each in one.direct)))
+                for address in [address for address in following if address not in known]:
+                    following.pop(address).cancel()
+                following |= {each: tasks.create_task(self._follow(each)) for each in known if each not in following}
+                await asyncio.sleep(_ROUND_S)
+
+    # --- reports --------------------------------------------------------------------------------------------
+
+    async def _follow(self, address: str) -> None:
+        while True:
+            # Reports have their own connection, so that they do not wait behind downloads.
+            async with self.connected(address) as reports, self.connected(address) as connection:
+                link = StoreLink(connection)
+                try:
+                    with suppress(DCNRError):
+                        await self._report(address, reports, link)
+                finally:
+                    self._links.pop(address, None)
+                    link.lost.set()
+                    self._publish()
+            await asyncio.sleep(_ROUND_S)
+
+    async def _report(self, address: str, reports: Connection, link: StoreLink) -> None:
+        confirmed: tuple[str, ...] = ()
+        met = False
+        while True:
+            copying = tuple(self._copying.values())
+            report = m.ReportStandby(state=self.state(), confirmed=confirmed, copying=copying, wait=met)
+            reply: m.StandbyReported = await reports.call(report, self.limits.standby_silence_s)
+            for state in (*reply.standbys, self.state()):
+                self.standbys.heard(state)
+            if reply.stores and address not in self._links:
+                await self._adopt(address, reply, link)
+            if reply.stores:
+                self.addresses = tuple(dict.fromkeys((*self._links, *reply.orchestrators)))
+            self._publish()
+            if not met:
+                await self.host.met(address)
+                met = True
+            copied = await asyncio.gather(*(self._copied(id.partition("/")[0]) for id in reply.wanted))
+            confirmed = tuple(id for id, done in zip(reply.wanted, copied, strict=True) if done)
+            self._tell_completion()
+
+    async def _adopt(self, address: str, reply: m.StandbyReported, link: StoreLink) -> None:
+        """Accepts the store at an address as the one to follow. Raises :class:`Refused` if it is not."""
+        if not self.host.is_orchestrator(address):
+            raise Refused(f"the charter does not name the orchestrator at {address}")
+        if self.source is None:
+            self.source = await history.claim(self.mirror, address, reply.stores)
+            self._claimed.set()
+        elif history.has_replaced(reply.stores, self.source.stores):
+            self.host.tell(f"the store is now at {address}, and is copied anew")
+            self.addresses = (address,)
+            await history.disown(self.mirror)
+            self.host.restart()
+            raise Refused("the mirror is of the former store")
+        remote = RemoteStore(link.connection.call, reply.stores[-1], self.mirror, self.pacer)
+        if lacks := await history.lacking(remote, reply.stores, self.mirror, self.source.stores):
+            reason = (
+                f"the store at {address} {lacks}. `dcnr store take-over` continues from this standby's copy instead"
+            )
+            if reason != self.diverged:
+                self.host.tell(f"{reason}. To copy that store, end this standby and delete {self.mirror.url}")
+            self.diverged = reason
+            raise Refused(reason)
+        self._links[address], self.diverged = link, ""
+
+    def _publish(self) -> None:
+        (self._linked.set if self._links else self._linked.clear)()
+        if (seen := StoreSeen(addresses=self.addresses, answers=bool(self._links))) != self._seen:
+            self._seen = seen
+            self.host.post(seen)
+
+    # --- replication and delivery ---------------------------------------------------------------------------
+
+    async def _replicate(self) -> None:
+        if self.source is None:
+            await self._claimed.wait()
+        assert self.source is not None
+        id = self.source.stores[-1]
+
+        async def opened(url: str, create: bool) -> Store:
+            return self.mirror
+
+        def reader(lane: str, turn: Turn | None) -> Store:
+            return self.host.reader(RemoteStore(self.call, id, self.mirror, self.pacer, turn), lane)
+
+        await self.next_link()
+        self._replication = Replication(
+            store=self.mirror,
+            source=self.source,
+            url=self.mirror.url,
+            open=opened,
+            limits=replace(self.limits, mirror_interval_s=self.limits.standby_interval_s),
+            post=self._replicating,
+            unix_s=self.unix_s,
+            tell=lambda sentence: None,  # The loss of the store is told, and other problems are reported to it.
+            listing_share=_LISTING_SHARE,
+            served=self.served,
+            reader=reader,
+        )
+        await self._replication.run()
+
+    def _replicating(self, event: Event) -> None:
+        if not isinstance(event, CommitCopied):
+            self.host.post(event)
+        elif event.step:
+            self._copying[event.session] = m.HeldCheckpoint(session=event.session, step=event.step)
+        else:
+            self._copying.pop(event.session, None)
+
+    async def _copied(self, part: str) -> bool:
+        """Waits briefly for a part of the store as it is now, and returns whether the mirror has it."""
+        return self._replication is not None and (await self._replication.caught_up(part)).behind_s == 0
+
+    def _tell_completion(self) -> None:
+        at = None if self._replication is None else self._replication.served_at
+        if at is not None and at != self._served_at and self.source is not None:
+            self._served_at = at
+            self.host.post(MirrorCompleted(store=self.source.stores[-1], age_s=asyncio.get_running_loop().time() - at))
+
+    async def _deliver(self) -> None:
+        async def copied() -> bool:
+            return await self._copied("people")
+
+        while True:
+            with suppress(DCNRError):
+                self._waiting = len(await self.mirror.list(QUEUE))
+                if self._waiting and self.link is not None:
+                    await queue.deliver(self.mirror, self.call, copied)
+                    self._waiting = len(await self.mirror.list(QUEUE))
+            await asyncio.sleep(_ROUND_S)

@@ -1,0 +1,191 @@
+"""Tracks the standbys by their reports, and lets a client wait until they have copied a change."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from dcnr.config import Limits
+from dcnr.errors import StoreError, Unavailable
+from dcnr.ids import PeerId
+from dcnr.machine import CommitCopied, Event
+from dcnr.membership.community import Community
+from dcnr.model.graph import json_bytes
+from dcnr.protocol import messages as m
+from dcnr.runtime.ports import ClientCalls, Store
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.session.standby import KNOWN, StandbysSeen
+from dcnr.store.standby.source import Source
+
+_WATCH_S = 1.0
+
+
+@dataclass(slots=True, kw_only=True)
+class _Standby:
+    state: m.StandbyState
+    heard_at: float | None = None
+    copying: tuple[m.HeldCheckpoint, ...] = ()
+    saved: bytes = b""
+
+
+class Standbys:
+    """The standbys that the charter names, as an orchestrator or a standby knows them. ``store`` keeps their addresses across restarts."""
+
+    def __init__(self, store: Store, community: Community, limits: Limits, post: Callable[[Event], None]) -> None:
+        self._store, self._community, self._limits, self._post = store, community, limits, post
+        self._known: dict[PeerId, _Standby] = {}
+        self._posted = StandbysSeen(standbys=(), living=())
+
+    def states(self) -> tuple[m.StandbyState, ...]:
+        now, states = asyncio.get_running_loop().time(), []
+        for peer in self._community.standbys:
+            known = self._known.get(peer) or _Standby(state=m.StandbyState(peer=peer))
+            state, silent_s = known.state, -1.0 if known.heard_at is None else now - known.heard_at
+            behind_s, age_s = (value + silent_s * (value >= 0) for value in (state.behind_s, state.age_s))
+            states.append(replace(state, silent_s=silent_s, behind_s=behind_s, age_s=age_s))
+        return tuple(states)
+
+    def is_living(self, state: m.StandbyState) -> bool:
+        return 0 <= state.silent_s < 2 * self._limits.standby_silence_s
+
+    def heard(self, state: m.StandbyState) -> None:
+        """Records the state of a standby, as it was ``state.silent_s`` ago, unless a newer one is known."""
+        if state.peer not in self._community.standbys:
+            return
+        at = None if state.silent_s < 0 else asyncio.get_running_loop().time() - state.silent_s
+        known = self._known.setdefault(state.peer, _Standby(state=state))
+        if known.heard_at is None or (at is not None and at >= known.heard_at):
+            placed = state if state.addresses else known.state  # A standby that starts has yet to test its addresses.
+            known.state = replace(state, addresses=placed.addresses[: self._limits.addresses_most], url=placed.url)
+            known.heard_at = at
+
+    def hold(self, peer: PeerId, copying: tuple[m.HeldCheckpoint, ...]) -> None:
+        """Keeps the checkpoints that a standby is copying, and releases those that it has copied."""
+        if (known := self._known.get(peer)) is not None and known.copying != copying:
+            for held in (*(replace(one, step=0) for one in known.copying), *copying):
+                self._post(CommitCopied(session=held.session, step=held.step, standby=peer))
+            known.copying = copying
+
+    async def run(self) -> None:
+        """Tells the state machine of changes, and saves addresses, until this is canceled."""
+        with suppress(StoreError):
+            for key in await self._store.list(KNOWN):
+                with suppress(ValueError, TypeError, KeyError):
+                    saved, peer = json.loads(await self._store.get(key)), PeerId(key.removeprefix(KNOWN))
+                    self.heard(m.StandbyState(peer=peer, addresses=tuple(saved["addresses"]), url=saved["url"]))
+        while True:
+            self.publish()
+            for peer, known in list(self._known.items()):
+                if (data := json_bytes({"addresses": known.state.addresses, "url": known.state.url})) != known.saved:
+                    with suppress(StoreError):
+                        await self._store.put_hint(f"{KNOWN}{peer}", data)
+                        known.saved = data
+            await asyncio.sleep(_WATCH_S)
+
+    def publish(self) -> None:
+        states = self.states()
+        living = [state for state in states if self.is_living(state)]
+        for peer in sorted(self._known.keys() - {state.peer for state in living}):
+            self.hold(peer, ())
+        seen = StandbysSeen(
+            standbys=tuple(m.StandbyState(peer=one.peer, addresses=one.addresses, url=one.url) for one in states),
+            living=tuple(address for state in living for address in state.addresses),
+        )
+        if seen != self._posted:
+            self._posted = seen
+            self._post(seen)
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class WithStandbys:
+    """Wraps an orchestrator's handler of client calls: answers those of standbys, and adds their states to ``Status``.
+
+    ``stores``: the ids of the store and its predecessors. ``nonce`` differs between starts. ``ready`` says whether the orchestrator
+    answers requests.
+    """
+
+    calls: ClientCalls
+    standbys: Standbys
+    store: Store
+    stores: tuple[str, ...]
+    nonce: str
+    limits: Limits
+    ready: Callable[[], bool] = lambda: False
+    _asked: int = 0
+    _wanted: dict[str, set[PeerId]] = field(default_factory=dict)
+    """The confirmations for which clients wait, each with the standbys that have given it."""
+    _changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def __post_init__(self) -> None:
+        self._source = Source(self.store, self.stores[-1])
+
+    def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
+        return self.calls.stream(message)
+
+    async def call(self, message: m.Message, *, local: bool = False) -> m.Message:
+        match message:
+            case m.ListStore() | m.ReadStore():
+                return await self._source.answer(message)
+            case m.ReportStandby():
+                return await self._report(message)
+            case m.InspectStandby():
+                await self.store.size(IDENTITY_KEY)
+                return m.StandbyCopy(state=m.StandbyState(peer=PeerId("")), store_answers=True)
+            case m.GetStatus(mirrored=part):
+                reply, confirmed = await asyncio.gather(self.calls.call(message, local=local), self._confirmed(part))
+                states = tuple(replace(one, confirmed=one.peer in confirmed) for one in self.standbys.states())
+                return replace(reply, standbys=states) if isinstance(reply, m.Status) else reply
+            case _:
+                return await self.calls.call(message, local=local)
+
+    async def _report(self, message: m.ReportStandby) -> m.StandbyReported:
+        """Raises :class:`~dcnr.errors.DCNRError` if this orchestrator or its store does not work, so that the standby serves by itself."""
+        peer = message.state.peer
+        if not self.ready():
+            raise Unavailable("the orchestrator has just started and is still reading its store")
+        self.standbys.heard(replace(message.state, silent_s=0.0))
+        self.standbys.hold(peer, message.copying)
+        self.standbys.publish()
+        for id in filter(self._wanted.__contains__, message.confirmed):
+            self._wanted[id].add(peer)
+            self._notify()
+
+        def wanted() -> tuple[str, ...]:
+            return tuple(id for id, given in self._wanted.items() if peer not in given)
+
+        await self._until(lambda: not message.wait or bool(wanted()), self.limits.standby_report_s)
+        await self.store.size(IDENTITY_KEY)
+        status = await self.calls.call(m.GetStatus())
+        if not isinstance(status, m.Status):
+            raise Unavailable("the orchestrator is ending")
+        addresses = *status.descriptor.addresses, *status.others
+        return m.StandbyReported(
+            stores=self.stores, orchestrators=addresses, standbys=self.standbys.states(), wanted=wanted()
+        )
+
+    async def _confirmed(self, part: str) -> set[PeerId]:
+        """Waits briefly until the living standbys have copied a part of the store as it is now. Returns those that have."""
+        living = {state.peer for state in self.standbys.states() if self.standbys.is_living(state)}
+        if not part or not living:
+            return set()
+        self._asked += 1
+        given = self._wanted[id := f"{part[:20]}/{self.nonce}-{self._asked}"] = set()
+        self._notify()
+        try:
+            await self._until(lambda: living <= given, self.limits.mirror_wait_s + self.limits.dial_timeout_s / 2)
+        finally:
+            del self._wanted[id]
+        return given
+
+    async def _until(self, reached: Callable[[], bool], patience_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                while not reached():
+                    await self._changed.wait()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()

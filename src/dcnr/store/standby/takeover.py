@@ -1,0 +1,127 @@
+"""Makes a standby's mirror the community's store. :mod:`dcnr.trust.takeover` fences the others, and :mod:`~dcnr.store.mirror.continuing`
+continues the sessions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from dcnr.errors import DCNRError, Refused
+from dcnr.membership.community import Community
+from dcnr.orchestrator.community.admissions import CHARTERS, charter_key
+from dcnr.protocol import messages as m
+from dcnr.runtime.ports import Store
+from dcnr.session.standby import MirrorCompleted
+from dcnr.store.mirror import layout
+from dcnr.store.mirror.copying import Copier
+from dcnr.store.mirror.objects import first, listed
+from dcnr.store.standby import history
+from dcnr.store.standby.follower import Follower
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.replication import CurrentCopier
+from dcnr.store.standby.served import ServedMirror
+from dcnr.trust.takeover import has_taken_over
+
+_DECISIONS = (*history.LOGS[:-1], CHARTERS, "community/members/", "community/certificates/")
+
+
+def objection(own: m.StandbyCopy, others: Sequence[tuple[str, m.StandbyCopy]], *, diverged: bool) -> str:
+    """Returns why a standby must not take over, apart from a fresher one; '' = it may. ``others``: who has answered, by address.
+    ``diverged``: the store that answers has lost its history."""
+    for address, other in others:
+        if other.store_answers and not diverged:
+            whom = f"standby {other.state.peer[:12]}" if other.state.peer else f"at {address}"
+            return f"the store answers {whom}. A takeover is for a store that is gone for good"
+        if other.taking_over:
+            return f"standby {other.state.peer[:12]} at {address} is taking over at this moment"
+    return "this standby has never had a complete copy of the store" if own.state.age_s < 0 else ""
+
+
+class Takeover:
+    """Answers the requests about a takeover. ``key``: the standby's public key. ``commit`` saves the charter and restarts as the store."""
+
+    def __init__(self, follower: Follower, community: Community, key: str, commit: Callable[[], None]) -> None:
+        self._follower, self._community, self._key, self._commit = follower, community, key, commit
+        self._attempts = 0
+        """Number of running takeovers. Each is announced before the others are asked, so of two that reach each other, one is refused."""
+
+    async def inspect(self) -> m.StandbyCopy:
+        follower = self._follower
+        decisions = len(await listed(follower.mirror, _DECISIONS)) + len(follower.served.release_log)
+        sessions = sum("/log/" in key for key in await follower.mirror.list("sessions/"))
+        return m.StandbyCopy(
+            state=follower.state(),
+            store_answers=follower.link is not None,
+            position=(decisions, sessions),
+            taking_over=self._attempts > 0,
+            charters=self._community.charters.envelopes,
+        )
+
+    async def take_over(self, message: m.TakeOver) -> m.StandbyCopy:
+        """Raises :class:`Refused` with the reason against a takeover, and the errors of an invalid charter."""
+        self._attempts += bool(message.charters)
+        try:
+            own = await self._check(catch_up=message.catch_up)
+            if message.charters:
+                charters = self._community.charters
+                new = charters.following(message.charters)
+                if not (after := charters.after(new)).takeover or after.orchestrators != (self._key,):
+                    raise Refused("the charter is not one by which this standby takes over")
+                charters.offer(new)
+                self._commit()
+            return own
+        finally:
+            self._attempts -= bool(message.charters) and not has_taken_over(self._community.charters, self._key)
+
+    async def _check(self, *, catch_up: bool) -> m.StandbyCopy:
+        follower = self._follower
+        addresses = [*follower.addresses, *(address for other in follower.others() for address in other.addresses)]
+        replies = await asyncio.gather(*map(self._ask, addresses))
+        others = [(address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None]
+        own = await self.inspect()
+        others = [(address, other) for address, other in others if other.state.peer != follower.peer]
+        if reason := objection(own, others, diverged=bool(follower.diverged)):
+            raise Refused(reason)
+        for address, other in others:
+            if other.state.age_s >= 0 and other.position > own.position:
+                if not catch_up:
+                    raise Refused(
+                        f"standby {other.state.peer[:12]} has a fresher copy of the store: take over there, or add --catch-up "
+                        "to copy from it first"
+                    )
+                await self._catch_up(address, other)
+                own = await self.inspect()
+        return own
+
+    async def _ask(self, address: str) -> m.StandbyCopy | None:
+        with suppress(DCNRError):
+            async with self._follower.connected(address) as connection:
+                reply: m.StandbyCopy = await connection.call(
+                    m.InspectStandby(), 2 * self._follower.limits.standby_silence_s
+                )
+                return reply
+        return None
+
+    async def _catch_up(self, address: str, other: m.StandbyCopy) -> None:
+        follower = self._follower
+        assert follower.source is not None
+        id, mirror = follower.source.stores[-1], follower.mirror
+        async with follower.connected(address) as connection:
+            remote = follower.host.reader(RemoteStore(connection.call, id, mirror, follower.pacer), "catch-up")
+            everything = Copier(remote, mirror, layout.LASTING, lambda session, step: None, limits=follower.limits)
+            for copier in (CurrentCopier(remote, mirror, follower.served), everything):
+                if problems := await copier.round(await copier.listed()):
+                    raise Refused(f"the copy of standby {other.state.peer[:12]} cannot be taken: {problems[0]}")
+        follower.host.post(MirrorCompleted(store=id, age_s=other.state.age_s))
+
+
+async def prepare(mirror: Store, charters: Sequence[bytes]) -> None:
+    """Adds to a mirror what its standby knows beyond it, before it is continued as the store: charters, and the release log. Idempotent."""
+    served = ServedMirror(mirror)
+    await served.open()
+    for key, entry in served.release_log.items():
+        await first(mirror, key, entry)
+    stored = [await mirror.get(key) for key in await mirror.list(CHARTERS)]
+    for number, envelope in enumerate((one for one in charters if one not in stored), len(stored) + 1):
+        await first(mirror, charter_key(number), envelope)

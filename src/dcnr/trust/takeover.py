@@ -1,0 +1,45 @@
+"""The charter version by which a standby becomes the store, and the rule that fences every other store by it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dcnr.trust.charter import Charter, Charters, Version
+
+
+def takeover_charter(charters: Charters, key: str, unix_s: float) -> Charter:
+    """Returns the next charter version, whose only orchestrator is the standby with this key. It also ends a fork."""
+    named, old = charters.fork or (charters.newest,), charters.current
+    return replace(
+        old,
+        version=1 + max(one.charter.version for one in named),
+        previous=tuple(sorted(one.id for one in named)),
+        orchestrators=(key,),
+        standbys=tuple(other for other in old.standbys if other != key),
+        takeover=int(unix_s),
+    )
+
+
+def has_taken_over(charters: Charters, key: str) -> bool:
+    """Whether the holder of this key is an orchestrator because it has taken over as a standby."""
+    takeovers = (one.charter for one in charters.versions if one.charter.takeover)
+    return key in charters.current.orchestrators and any(key in charter.orchestrators for charter in takeovers)
+
+
+def replacement_of(charters: Charters, key: str) -> Version | None:
+    """Returns the charter version by which another store has replaced that of the orchestrator with this key, if there is one.
+
+    Two takeovers that do not know of each other fork the charter. Every side ranks the competing versions alike, so only one store goes on:
+    that of the earliest takeover.
+    """
+    takeovers = [one for one in charters.versions if one.charter.takeover]
+    if key not in charters.current.orchestrators:
+        named = (one.charter.version for one in charters.versions if key in one.charter.orchestrators)
+        last = max(named, default=float("inf"))
+        later = (one for one in takeovers if one.charter.version >= last and key not in one.charter.orchestrators)
+        return next(later, None)
+    fork = charters.fork
+    if not fork or not any(one.charter.version >= min(each.charter.version for each in fork) for one in takeovers):
+        return None
+    winner = min(fork, key=lambda one: (not one.charter.takeover, one.charter.takeover, one.id))
+    return None if winner is fork[0] else winner
