@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -24,7 +25,7 @@ from dcnr.orchestrator.requests.releases import promotion
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import FEATURES, RELEASES, Recipe
-from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, weights_key
+from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, training_key, weights_key
 from dcnr.trust.charter import read_charter
 from tests.scenarios.stage import Stage
 
@@ -453,3 +454,34 @@ def test_a_malformed_release_is_refused(change: str) -> None:
     assert description != release.to_bytes()
     (refusal,) = stage.ask(m.CreateRelease(description=description))
     assert (refusal.kind, "malformed release" in refusal.reason) == ("ProtocolError", True)
+
+
+def test_what_is_kept_about_a_session_or_release_goes_with_it_and_other_provenance_stays() -> None:
+    stage, base, tuned = tuned_from_base()
+    kept = Release.from_bytes(promote(stage, stage.session, 6, "kept").releases[0].description)
+    machine, objects = stage.orchestrator.machine, stage.world.store.objects
+    (before,) = stage.ask(m.GetProvenance(release="kept"))
+    assert json.loads(objects[training_key(kept.id)])["machines"].keys() == {stage.pnodes[0].peer}
+    machine._clients.targets._fixed_source(the_network(), tuned)
+    assert stage.session in machine._effects.nodes.computed_for
+    stage.ask(m.ControlSession(session=stage.session, action="delete"))
+    for release in (base, tuned):
+        assert stage.ask(m.DeleteRelease(release=release.id)) == [m.ReleaseDeleted(release=release.id)]
+    stage.run_for(SOON.request_timeout_s + SOON.token_ttl_s + 3.0)
+    assert machine._effects.nodes.computed_for == machine._clients.targets._fixed == {}
+    assert list(machine._clients.releases.described) == [kept.id]
+    assert [key for key in objects if key.startswith("releases/training/")] == [training_key(kept.id)]
+    assert json.loads(stage.ask(m.GetProvenance(release="kept"))[0].json) == json.loads(before.json)
+    stage.kill(stage.orchestrator)
+    stage.start(stage.orchestrator)
+    stage.run_for(2.0)
+    assert json.loads(stage.ask(m.GetProvenance(release="kept"))[0].json) == json.loads(before.json)
+
+
+def test_a_checkpoint_that_is_released_again_while_its_release_is_deleted_has_its_training_record() -> None:
+    stage, _, tuned = tuned_from_base()
+    roll_back(stage, tuned)
+    stage.ask(m.DeleteRelease(release=tuned.id))
+    assert Release.from_bytes(promote(stage, stage.session, 6, "tuned").releases[0].description) == tuned
+    stage.run_for(SOON.request_timeout_s + SOON.token_ttl_s + 3.0)
+    assert training_key(tuned.id) in stage.world.store.objects

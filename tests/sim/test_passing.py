@@ -355,3 +355,28 @@ def test_a_full_disk_is_reported_before_anything_is_downloaded() -> None:
     (replica,) = pnode.machine.activity().servings
     assert (replica.state, replica.reason) == ("failed", "the disk of its home folder is too full for the model")
     assert not club.heard[m.FetchPiece]
+
+
+def test_the_pieces_of_a_deleted_release_are_forgotten_and_their_numbers_used_again() -> None:
+    club = Club({"shared": 20 * MB, "old": 20 * MB})
+    tracker, objects = club.founder.machine._tracker, club.store.objects
+    club.finish(first := club.join())
+    pieces, (base,) = len(tracker._pieces), tracker._releases.state.known
+    loading = club.join()
+    sizes = {"shared": 20 * MB, "new": 20 * MB}
+    weights: Any = {name: WeightsObject(sha256=sha(name), size_bytes=size) for name, size in sizes.items()}
+    release = replace(releases.a_release("next", NETWORK, {}), weights=weights)
+    objects |= {weights_key(sha("new")): b"new", description_key(release.id): release.to_bytes()}
+    objects[entry_key(2)] = json_bytes({"do": "add", "release": release.id, "unix_s": 0.0})
+    objects[entry_key(3)] = json_bytes({"do": "delete", "release": base})
+    tracker._effects.flows.start(tracker._releases.fresh())
+    club.finish(loading)
+    club.wait(2 * club.limits.home_scan_s)
+    assert list(tracker._numbers) == [sha("shared")]
+    assert tracker._swarm._copies.keys() == tracker._swarm._to_direct.sent.keys() == tracker._pieces.keys()
+    sent = club.weight_caches.sent_bytes[club.founder.name]
+    club.ask(first + loading, "next", sizes)
+    club.finish(first + loading, "next")
+    assert sorted(tracker._pieces) == list(range(pieces))
+    assert all(pnode.weights[sha("new")] == b"new" for pnode in first + loading)
+    assert 20 * MB <= club.weight_caches.sent_bytes[club.founder.name] - sent <= 2 * 20 * MB

@@ -488,3 +488,19 @@ class TestTwoWriters:
         store = opened(tmp_path)
         for n in range(80):
             assert store.get_now(f"objects/{n}") == bytes([n % 256]) * 100000
+
+
+@pytest.mark.parametrize("folder", ["sessions/audit-1-2/objects", "community/intervals/ab", "community/evidence/ab"])
+def test_the_folders_of_an_audit_go_with_their_last_object_and_can_be_filled_again(tmp_path: Path, folder: str) -> None:
+    one, other = FolderStore(tmp_path), FolderStore(tmp_path)
+    one.create_now("sessions/s/objects/a", b"")
+    one.delete_now("sessions/s/objects/a")
+    for _ in range(2):
+        for name in "ab":
+            one.create_now(f"{folder}/{name}", b"")
+        other.delete_now(f"{folder}/a")
+        assert one.list_now("") == [f"{folder}/b"]
+        other.delete_now(f"{folder}/b")
+        top = tmp_path / folder.removesuffix("/objects")
+        assert (top.exists(), top.parent.exists()) == (False, True)
+    assert (tmp_path / "sessions/s/objects").is_dir()  # An older process would not create it again.

@@ -159,6 +159,11 @@ class Roster(dict[PeerId, Node]):
         """Record that a PNode in use was lost."""
         self._lost_at.setdefault(peer, []).append(self._now())
 
+    def forget(self, peer: PeerId) -> None:
+        """Drop a PNode that has long been gone. It stays in :attr:`computed_for`."""
+        for by_peer in (self, self.computed, self._lost_at, self._doubted):
+            by_peer.pop(peer, None)
+
     def doubt(self, peer: PeerId) -> None:
         """Record that a PNode did not answer another one. If it is dead, that will be known within ``red_after_s``."""
         self._doubted[peer] = Instant(self._now() + self._limits.red_after_s)

@@ -232,8 +232,7 @@ class PNodes:
                 silent_s = self.effects.now - node.pulse.heard_at
                 placed = any(owner.active and peer in owner.hosts() for owner in self.sessions.owners.values())
                 if silent_s > self.effects.limits.node_forgotten_s and not placed:
-                    del self.effects.nodes[peer]
-                    self.effects.nodes.computed.pop(peer, None)
+                    self.effects.nodes.forget(peer)
                 continue
             if node.pulse.colour(self.effects.now, self.effects.limits) is Colour.RED:
                 silent_ms = round(1000 * (self.effects.now - node.pulse.heard_at))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from typing import Any
 
 from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
@@ -34,29 +34,39 @@ class StoredReleases:
         self._effects = effects
         self._sessions = sessions
         self.state = Releases()
-        self._shared_log = SharedLog(effects, entry_key, self.state.take)
+        self._shared_log = SharedLog(effects, entry_key, self._take)
         self.described: dict[str, Release] = {}
-        """The descriptions that have been read, by id, including some of deleted releases."""
+        """The descriptions that have been read, by id. That of a deleted release stays only if a session began with it."""
+        self.on_deleted: list[Callable[[], None]] = []
+        """The functions that drop what other parts keep about releases that do not exist any more."""
         self._unreadable: set[str] = set()
         """Ids of the releases that were already reported as unreadable."""
 
     async def fresh(self) -> None:
         """Catches up with the release log, to which other orchestrators write too."""
         await self._shared_log.read()
-        await self.describe(self.state.known)
-
-    async def describe(self, ids: Iterable[str]) -> None:
-        """Reads and caches the descriptions of these releases from the store. An unreadable one is reported once."""
-        for id in [id for id in ids if id not in self.described]:
-            data = await self._effects.read(description_key(id))
+        for id in [id for id in self.state.known if id not in self.described]:
             try:
-                if data is None or sha256_of(data) != id:
-                    raise ProtocolError("it is missing" if data is None else "its hash is wrong")
-                self.described[id] = Release.from_bytes(data)
+                self.described[id] = await self.read(id)
             except ProtocolError as error:
                 if id not in self._unreadable:
                     self._unreadable.add(id)
                     self._effects.emit("release_unreadable", None, {"release": id, "reason": str(error)})
+
+    async def read(self, id: str) -> Release:
+        """Reads the description of a release, which may be a deleted one, from the store. Raises :class:`ProtocolError`."""
+        data = await self._effects.read(description_key(id))
+        if data is None or sha256_of(data) != id:
+            raise ProtocolError("it is missing" if data is None else "its hash is wrong")
+        return Release.from_bytes(data)
+
+    def _take(self, entry: bytes) -> None:
+        self.state.take(entry)
+        if deleted := [id for id in self.described if id in self.state.deleted and not self.users(id)]:
+            for id in deleted:
+                del self.described[id]
+            for forget in self.on_deleted:
+                forget()
 
     @property
     def readable(self) -> dict[str, Release]:

@@ -53,6 +53,7 @@ UPLOAD = "releases/write"
 """The scope of a token with which weights are uploaded."""
 WEIGHTS = "releases/weights/"
 DESCRIPTIONS = "releases/descriptions/"
+TRAINING_RECORDS = "releases/training/"
 
 
 def weights_key(sha256: Sha256) -> str:
@@ -73,7 +74,7 @@ def description_key(release: str) -> str:
 
 
 def training_key(release: str) -> str:
-    return f"releases/training/{release}.json"
+    return f"{TRAINING_RECORDS}{release}.json"
 
 
 def entry_key(number: int) -> str:

@@ -17,6 +17,7 @@ import asyncio
 import errno
 import hashlib
 import os
+import re
 import secrets
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Executor
@@ -26,7 +27,7 @@ from pathlib import Path
 from typing import BinaryIO, NoReturn, ParamSpec, TypeVar
 
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
-from dcnr.ids import Sha256
+from dcnr.ids import AUDIT, Sha256
 from dcnr.platform import files
 from dcnr.runtime.durable import lock, open_file, remove, sync_folder, warn_unsupported
 from dcnr.store.names import checked, full
@@ -43,6 +44,11 @@ _HASH_BYTES = 64 << 20
 """Bytes of a stored object that are hashed per call in a worker thread, so that none delays the process's exit: 0.2 s at 300 MB/s."""
 _ATTEMPTS = 10
 """Attempts to create a temporary file. One only fails if another process starts in the microseconds between its creation and its lock."""
+_SINGLE_USE = re.compile(rf"(sessions/{AUDIT}|community/(intervals|evidence)/)[^/]+/")
+"""Matches the keys whose folders belong to one audit, and are removed with their last object. Other folders stay, because they may be
+filled again, and a process of an older version never creates a folder twice."""
+_FOLDERS_KEPT = 1000
+"""Most folders that a process remembers as durable. A forgotten one costs an fsync."""
 
 
 class FolderStore:
@@ -184,6 +190,10 @@ class FolderStore:
             return
         except OSError as error:
             raise self._unavailable(error, target) from error
+        if top := _SINGLE_USE.match(key):
+            with suppress(OSError):  # It is not empty.
+                for folder in target.parents[: 1 + key.count("/", top.end())]:
+                    folder.rmdir()
 
     def list_now(self, prefix: str) -> list[str]:
         """List the keys that begin with ``prefix`` (which need not end at a '/'), ascending."""
@@ -191,12 +201,11 @@ class FolderStore:
         top = self._path(folder_key) if folder_key else self.root
         keys: list[str] = []
         try:
-            self._temporary.stat()
             # Each folder with its key prefix. Making a Path of each name would take ten times as long as reading it.
             folders = [(str(top), folder_key + slash)] if top.is_dir() else []
             while folders:
                 folder, beginning = folders.pop()
-                with os.scandir(folder) as entries:
+                with suppress(FileNotFoundError), os.scandir(folder) as entries:
                     for entry in entries:
                         key = beginning + entry.name
                         if entry.name.startswith(".") or not key.startswith(prefix):
@@ -205,6 +214,7 @@ class FolderStore:
                             folders.append((entry.path, f"{key}/"))
                         else:
                             keys.append(key)
+            self._temporary.stat()  # A missing folder is an emptied one only while the root is there.
         except OSError as error:
             raise self._unavailable(error, top) from error
         return sorted(keys)
@@ -331,7 +341,10 @@ class FolderStore:
         self._make_folder(folder.parent)
         folder.mkdir(exist_ok=True)
         sync_folder(folder.parent)
-        self._durable_folders.add(folder)
+        if len(self._durable_folders) >= _FOLDERS_KEPT:
+            self._durable_folders.clear()
+        if not _SINGLE_USE.match(f"{folder.relative_to(self.root).as_posix()}/"):
+            self._durable_folders.add(folder)
 
     def _unavailable(self, error: OSError, path: Path) -> StoreError:
         if isinstance(error, NotADirectoryError | FileExistsError):

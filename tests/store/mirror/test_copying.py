@@ -118,6 +118,19 @@ async def test_deleted_sessions_datasets_and_releases_leave_the_mirror(tmp_path:
     assert await mirror.list("sessions/") == [log_key(session.id, n) for n in (1, 2, 3)]
 
 
+async def test_a_training_record_leaves_the_mirror_only_after_the_store_has_deleted_its_release(tmp_path: Path) -> None:
+    store, mirror = await pair(tmp_path)
+    made = await add_release(store, b"weights")
+    await store.create(key := release.training_key(made), b"{}")
+    assert await copied(store, mirror) == []
+    await store.delete(key)
+    assert await copied(store, mirror) == []
+    assert await mirror.list(release.TRAINING_RECORDS) == [key]
+    await store.create(release.entry_key(2), json_bytes({"do": "delete", "release": made}))
+    assert await copied(store, mirror) == []
+    assert await mirror.list(release.TRAINING_RECORDS) == []
+
+
 async def test_a_mirror_that_is_away_says_why_and_catches_up(tmp_path: Path) -> None:
     store, copy = await pair(tmp_path)
     (tmp_path / "mirror").rename(tmp_path / "unplugged")

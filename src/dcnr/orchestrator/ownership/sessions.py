@@ -220,6 +220,7 @@ class Sessions:
     def _forget(self, session: SessionId, state: SessionState) -> None:
         """Drops a session whose log ``state`` says deleted, and prepares the ``Withdraw`` for PNodes that still have it."""
         self.owners.pop(session, None)
+        self._effects.nodes.computed_for.pop(session, None)
         self.deleted[session] = m.Withdraw(
             session=session,
             epoch=state.epoch,

@@ -135,6 +135,11 @@ class Swarm:
             self.update(peer, Route(), 0, 0)
             del self._members[peer]
 
+    def forget(self, piece: int) -> None:
+        """Forgets a piece that no PNode has or wants any more, so that another one can get its number."""
+        for counts in (self._copies, self._to_local.sent, self._to_direct.sent):
+            counts.pop(piece, None)
+
     def fetched(self, peer: PeerId, piece: int, source: PeerId, size_bytes: int, *, failed: bool) -> None:
         """Takes the outcome of a download, which may be one that was replaced or repeated, and orders what has become possible."""
         member = self._members.get(peer)

@@ -5,6 +5,7 @@ Nothing here is stored: PNodes report their caches on every new link, so a resta
 
 from __future__ import annotations
 
+import itertools
 import math
 from dataclasses import dataclass
 
@@ -41,13 +42,14 @@ class WeightTracker:
         self._effects, self._releases = effects, releases
         self._swarm = Swarm(effects.limits, lambda: effects.awake, self._order)
         self._caches: dict[PeerId, _Cache] = {}
-        self._pieces: list[tuple[Piece, Sha256]] = []
-        """The pieces of all objects that a PNode has wanted, with their hashes. The swarm knows them by their index here."""
+        self._pieces: dict[int, tuple[Piece, Sha256]] = {}
+        """The pieces that a PNode has wanted of the existing releases, with their hashes, by the number under which the swarm knows them."""
         self._numbers: dict[Sha256, dict[int, int]] = {}
-        """Index of each piece, by object and offset."""
+        """Number of each piece, by object and offset."""
         self._unknown: dict[Sha256, None] = {}
         """Wanted objects that are not cut into pieces yet."""
         self._cutting = self._checking = False
+        releases.on_deleted.append(lambda: effects.flows.start(self._forget_deleted()))
 
     def heard(self, peer: PeerId, message: m.CachedWeights | m.PieceFetched) -> None:
         if isinstance(message, m.CachedWeights):
@@ -147,14 +149,30 @@ class WeightTracker:
             self._decline([sha256])
             return
         del self._unknown[sha256]
-        pieces = cut(sha256, size_bytes, piece_bytes)
-        self._numbers[sha256] = {piece.offset: number for number, piece in enumerate(pieces, len(self._pieces))}
-        self._pieces += zip(pieces, digests, strict=True)
+        self._numbers[sha256] = {}
+        free = (number for number in itertools.count() if number not in self._pieces)  # Keeps the bit masks short.
+        for piece, digest in zip(cut(sha256, size_bytes, piece_bytes), digests, strict=True):
+            number = self._numbers[sha256][piece.offset] = next(free)
+            self._pieces[number] = piece, digest
         for peer, cache in self._caches.items():
             if sha256 in cache.objects or sha256 in cache.wanted:
                 self._count(cache, sha256)
                 self._update(peer, cache)
         self._swarm.advance()
+
+    async def _forget_deleted(self) -> None:
+        """Drops the pieces of deleted releases. Those that a PNode is still downloading go later."""
+        while (unused := self._numbers.keys() - self._releases.weights().keys()) or self._cutting:
+            unused -= {sha256 for cache in self._caches.values() for sha256 in cache.wanted}
+            numbers = [number for sha256 in sorted(unused) for number in self._numbers.pop(sha256).values()]
+            mask = sum(1 << number for number in numbers)
+            for peer, cache in self._caches.items() if mask else ():
+                cache.has &= ~mask
+                self._update(peer, cache)
+            for number in numbers:
+                del self._pieces[number]
+                self._swarm.forget(number)
+            await self._effects.pause(self._effects.limits.home_scan_s)
 
     def _decline(self, objects: list[Sha256]) -> None:
         declined = set(objects)

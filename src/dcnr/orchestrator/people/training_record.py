@@ -24,10 +24,10 @@ def audits(ledger: StoredLedger | None, session: SessionId) -> dict[str, Any]:
 
 async def training_record(effects: Effects, ledger: StoredLedger | None, owner: Owner, step: int) -> dict[str, Any]:
     """Returns the record for the checkpoint of ``step``. Machines and audits are those of the session so far."""
-    losses = [[one["step"], one["loss"]] for one in await owner.history.evaluations() if one["step"] <= step]
     hosts = {spot.peer for spot in owner.state.placement.values()}
     peers = sorted(hosts | effects.nodes.computed_for.get(owner.id, set()))
     names = {peer: readable(effects.nodes[peer].capabilities.name) for peer in peers if peer in effects.nodes}
+    losses = [[one["step"], one["loss"]] for one in await owner.history.evaluations() if one["step"] <= step]
     return {
         "machines": {peer: names.get(peer, "") for peer in peers},
         "audits": audits(ledger, owner.id),

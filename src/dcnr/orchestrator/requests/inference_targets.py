@@ -22,6 +22,10 @@ class InferenceTargets:
         self._effects, self._sessions, self._releases = effects, sessions, releases
         self._fixed: dict[tuple[NetworkId, str], ModelSource] = {}
         """The sources without a session that were used so far, by (model, release id); '' = the model's initial weights."""
+        releases.on_deleted.append(self._forget_deleted)
+
+    def _forget_deleted(self) -> None:
+        self._fixed = {key: one for key, one in self._fixed.items() if key[1] not in self._releases.state.deleted}
 
     async def for_generation(self, target: str) -> ModelSource:
         return await self._resolve(target, self._trained)

@@ -292,6 +292,8 @@ class Copier:
             await self._delete(gone)
             parts -= await self._named(key for key in self.mirrored if layout.hash_in(key) and layout.names_others(key))
             await self._delete([key for key in parts if not key.endswith(".json")])  # Tokenizers and models stay.
+        records = self.mirrored.intersection(map(release.training_key, self._releases.deleted)) - keys
+        await self._delete(records)  # One that the store still has may be of a release that is being added again.
         series: dict[str, list[str]] = {}
         for key in sorted(key for key in self.mirrored if key.startswith(layout.SERIES)):
             series.setdefault(key.rpartition("/")[0], []).append(key)

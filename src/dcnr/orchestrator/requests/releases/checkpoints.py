@@ -65,11 +65,14 @@ class CheckpointReleases:
         owner.commits.held.append(step)
         try:
             validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self._effects) else {}
+            # The session may be deleted, and its machines forgotten, as soon as its weights are copied.
+            record = json_bytes(await training_record(self._effects, self._ledger, owner, step))
             weights = await self._weights(request, owner, commit)
             release = await self._of_session(owner, step, name, weights, validated)
-            record = await training_record(self._effects, self._ledger, owner, step)
-            await self._effects.write(training_key(release.id), json_bytes(record))
-            if await self._creation.add(release):
+            await self._effects.write(training_key(release.id), record)
+            again = release.id in self._releases.state.deleted
+            if await self._creation.add(release) or again:
+                await self._effects.write(training_key(release.id), record)
                 await self._weights(request, owner, commit)
         finally:
             owner.commits.held.remove(step)

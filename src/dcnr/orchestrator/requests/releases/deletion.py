@@ -1,20 +1,18 @@
-"""Deletes releases, and later the weights that no other release needs."""
+"""Deletes releases, and later their training records and the weights that no other release needs."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
-from dcnr.errors import Refused
+from dcnr.errors import ProtocolError, Refused
 from dcnr.machine import Instant, StoreDelete
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
-from dcnr.session.release import (
-    WEIGHTS,
-    Release,
-    weights_key,
-)
+from dcnr.session.release import TRAINING_RECORDS, WEIGHTS, Release, training_key, weights_key
 
 
 class ReleaseDeletion:
@@ -35,8 +33,7 @@ class ReleaseDeletion:
 
     async def shares_weights(self, release: Release) -> bool:
         """Whether a release has weights in common with a deleted one."""
-        await self._releases.describe(sorted(self._state.deleted))
-        return not _keys(self._deleted).isdisjoint(_keys([release]))
+        return any((await self._of_deleted(_keys([release]))).values())
 
     async def delete(self, id: str) -> m.ReleaseDeleted:
         await self._sessions.all_fresh()
@@ -68,7 +65,7 @@ class ReleaseDeletion:
         return m.ReleaseDeleted(release=id)
 
     async def _remove(self) -> None:
-        """Deletes the weights that only deleted releases refer to, including any that an exited orchestrator has left behind."""
+        """Deletes the objects that only deleted releases refer to, including any that an exited orchestrator has left behind."""
         # Somebody may be about to create a session that begins with them.
         await self._effects.pause(self._effects.limits.request_timeout_s)
         while unneeded := await self._unneeded():
@@ -77,19 +74,28 @@ class ReleaseDeletion:
             await self._effects.pause(max(self._busy_until - self._effects.awake, self._effects.limits.store_retry_s))
 
     async def _unneeded(self) -> tuple[str, ...]:
-        stored = await self._effects.listed(WEIGHTS)
-        await self._releases.describe(sorted(self._state.deleted))
+        records = await self._effects.listed(TRAINING_RECORDS)
+        weights = await self._of_deleted({*await self._effects.listed(WEIGHTS)})
         await self._releases.fresh()
-        if self._state.known.keys() - self._releases.described.keys():
-            return ()  # An unreadable release may need any of the weights.
-        # A session may have been created while its release was deleted.
-        used = [release for release in self._deleted if self._releases.users(release.id)]
-        return tuple(sorted(_keys(self._deleted) & {*stored} - _keys([*self._releases.readable.values(), *used])))
+        unneeded = {training_key(id) for id in self._state.deleted}.intersection(records)
+        if self._state.known.keys() <= self._releases.described.keys():  # An unreadable release may need any weights.
+            # A session may have been created while its release was deleted.
+            used = _keys(self._releases.readable.values()).union(
+                *(weights[id] for id in weights if self._releases.users(id))
+            )
+            unneeded |= {key for keys in weights.values() for key in keys} - used
+        return tuple(sorted(unneeded))
 
-    @property
-    def _deleted(self) -> list[Release]:
-        """The deleted releases whose descriptions have been read."""
-        return [release for id, release in self._releases.described.items() if id in self._state.deleted]
+    async def _of_deleted(self, keys: set[str]) -> dict[str, set[str]]:
+        """Returns for each deleted release which of ``keys`` are its weights. The descriptions are read anew, or they would fill the memory."""
+
+        async def among(id: str) -> set[str]:
+            with suppress(ProtocolError):  # A store that was a mirror lacks it.
+                return keys & _keys([await self._releases.read(id)])
+            return set()
+
+        ids = sorted(self._state.deleted)
+        return dict(zip(ids, await concurrently(self._effects, among, ids), strict=True))
 
 
 def _keys(releases: Iterable[Release]) -> set[str]:
