@@ -17,15 +17,16 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.waiting import until
 
 GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "https.md"
+NAME = "chat.example.org"
 BARE = "server { listen 443; location / { proxy_pass http://127.0.0.1:8000; } }"
 
 
-def write_certificate(folder, key=None):
-    """Writes a self-signed certificate for localhost, and its key. Returns both paths."""
-    key, name = key or ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=localhost")
+def write_certificate(folder, key=None, host="localhost"):
+    """Writes a self-signed certificate for a host, and its key. Returns both paths."""
+    key, name = key or ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string(f"CN={host}")
     valid = datetime.datetime(2000, 1, 1), datetime.datetime(2100, 1, 1)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *valid)
-    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False)
+    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), False)
     pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
     folder.mkdir(exist_ok=True)
     (folder / "fullchain.pem").write_bytes(certificate.sign(key, hashes.SHA256()).public_bytes(pem))
@@ -34,8 +35,15 @@ def write_certificate(folder, key=None):
 
 
 def recipe(language):
-    (text,) = re.findall(rf"```{language}\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    return text
+    return re.findall(rf"```{language}\n(.*?)```", GUIDE.read_text(), re.DOTALL)[0]
+
+
+def failover_recipe(language, gateways, trusted):
+    """The recipe for one name, with the addresses of three gateways, and the file of their certificates, which are for ``NAME``."""
+    _, text = re.findall(rf"```{language}\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    for name, address in zip(("founder", "standby1", "standby2"), gateways, strict=True):
+        text = text.replace(f"{name}.example.org:8443", address)
+    return text.replace("/etc/dcnr/gateways.pem", str(trusted))
 
 
 def free_port():
@@ -43,7 +51,7 @@ def free_port():
         return probe.getsockname()[1]
 
 
-def nginx(site, folder, port, upstream):
+def nginx(site, folder, port, upstream=""):
     """Runs nginx with a site, whose addresses and certificate are replaced by the test's."""
     program = _program("nginx")
     site = site.replace("listen 443", f"listen 127.0.0.1:{port}").replace("127.0.0.1:8000", upstream)
@@ -56,7 +64,7 @@ def nginx(site, folder, port, upstream):
     return _running([program, "-e", "stderr", "-c", folder / "nginx.conf"], folder, port)
 
 
-def caddy(site, folder, port, upstream):
+def caddy(site, folder, port, upstream=""):
     """The same for Caddy. With a certificate of its own, it contacts no authority."""
     own = f"localhost:{port} {{\nbind 127.0.0.1\ntls {folder}/fullchain.pem {folder}/privkey.pem"
     site = site.replace("127.0.0.1:8000", upstream).replace("chat.example.org {", own)
