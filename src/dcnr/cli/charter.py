@@ -146,8 +146,8 @@ def new(
         vote=bool(vote),
         gateway_keys=True,
     )
-    draft = _signed(charter, ())
-    path = _write_new(output or Path("charter.json"), draft)
+    draft = signed_draft(charter, ())
+    path = write_new(output or Path("charter.json"), draft)
     print_charter(draft)
     say_next(draft, path)
     warn("You govern with your key. Keep a copy elsewhere:  dcnr identity backup FILE")
@@ -157,7 +157,7 @@ def new(
 @headings(
     {
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
-        "add_operator remove_operator",
+        "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
         "Community": "name open closed expires end_test approvals vote",
     }
@@ -177,6 +177,13 @@ def propose(
     remove_producer: Annotated[Keys, typer.Option(metavar="KEY", help="Remove a producer.")] = None,
     add_operator: Annotated[Keys, typer.Option(metavar="KEY", help="Add somebody whose PNodes are trusted.")] = None,
     remove_operator: Annotated[Keys, typer.Option(metavar="KEY", help="Remove an operator.")] = None,
+    add_standby: Annotated[
+        Keys, typer.Option(metavar="KEY", help="Add a standby, which sees everything that the store has.")
+    ] = None,
+    remove_standby: Annotated[Keys, typer.Option(metavar="KEY", help="Remove a standby.")] = None,
+    standby_hours: Annotated[
+        int | None, typer.Option(min=1, help="How long a standby serves after its last complete copy. At first: 72.")
+    ] = None,
     add_model: Annotated[
         Keys,
         typer.Option(
@@ -220,12 +227,13 @@ def propose(
     """
     from dcnr.trust.charter import id_of
 
-    draft = _read([file]) if file is not None else _running(network)
+    draft = read_files([file]) if file is not None else _running(network)
     edits = {
         "keys": (add_governor, remove_governor),
         "orchestrators": (add_orchestrator, remove_orchestrator),
         "producers": (add_producer, remove_producer),
         "operators": (add_operator, remove_operator),
+        "standbys": (add_standby, remove_standby),
         "networks": (add_model, remove_model),
         "datasets": (add_dataset, remove_dataset),
     }
@@ -243,6 +251,7 @@ def propose(
         "test": False if end_test else None,
         "approvals": approvals,
         "vote": vote,
+        "standby_hours": standby_hours,
     }
     changes |= {field: value for field, value in given.items() if value is not None}
     changes["limits"] = _limited(old.limits, limit)
@@ -259,13 +268,14 @@ def propose(
             charter,
             version=1 + max(one.charter.version for one in named),
             previous=tuple(sorted(one.id for one in named)),
+            takeover=0,
         )
-    new = _signed(charter, before)
+    new = signed_draft(charter, before)
     print_changes(new)
     if file is None and output is None and new.proposal is None:
         _publish(new, network)
         return
-    path = _write_new(output or Path(f"charter-{charter.version}.json"), new)
+    path = write_new(output or Path(f"charter-{charter.version}.json"), new)
     say_next(new, path)
 
 
@@ -274,7 +284,7 @@ def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebo
     """Sign the newest version in a charter file, and show its changes."""
     from dcnr.system.charter_files import add_signature, read_draft, to_file
 
-    draft = _read([file])
+    draft = read_files([file])
     print_changes(draft)
     signer = open_identity()
     me = signer.key.hex()
@@ -295,7 +305,7 @@ def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebo
 @app.command("verify")
 def verify(files: FilesArgument) -> None:
     """Check every signature in a charter file. Of several copies with different signatures, check them together."""
-    draft = _read(files)
+    draft = read_files(files)
     for version in (*draft.charters.versions, *((draft.proposal,) if draft.proposal else ())):
         say(f"{version}, signed by")
         for key in sorted(version.signers) or ["nobody"]:
@@ -319,7 +329,7 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show who governs a community, and what may run."""
-    draft = _read([file]) if file is not None else _running(network)
+    draft = read_files([file]) if file is not None else _running(network)
     if json:
         newest = draft.newest
         missing = [{"count": one.count, "keys": one.keys} for one in newest.missing]
@@ -340,13 +350,13 @@ def show(
     if draft.proposal is not None:
         warn(f"It needs {draft.proposal.lacks}.")
     if output is not None:
-        _write_new(output, draft)
+        write_new(output, draft)
 
 
 @app.command("publish")
 def publish(files: FilesArgument, network: NetworkOption = None) -> None:
     """Make the network adopt the newest version in a charter file. Signatures in several copies are combined."""
-    draft = _read(files)
+    draft = read_files(files)
     if draft.proposal is not None:
         raise Refused(f"{draft.proposal} needs {draft.proposal.lacks}: they add them with `dcnr charter sign FILE`")
     print_changes(draft)
@@ -356,7 +366,7 @@ def publish(files: FilesArgument, network: NetworkOption = None) -> None:
 # --- files and the network -------------------------------------------------------------------------------------
 
 
-def _read(files: Sequence[Path]) -> Draft:
+def read_files(files: Sequence[Path]) -> Draft:
     from dcnr.system.charter_files import from_file, read_draft
 
     copies = []
@@ -382,7 +392,7 @@ def _publish(draft: Draft, network: str | None) -> None:
         tell_mirrored(net, "community")
 
 
-def _write_new(path: Path, draft: Draft) -> Path:
+def write_new(path: Path, draft: Draft) -> Path:
     from dcnr.system.charter_files import to_file
 
     try:
@@ -394,8 +404,8 @@ def _write_new(path: Path, draft: Draft) -> Path:
     return path
 
 
-def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
-    """Appends ``charter`` to the versions ``before``, signed by the user if that signature is needed. Raises :class:`UsageError`."""
+def signed_draft(charter: Charter, before: Sequence[bytes], key: Path | None = None) -> Draft:
+    """Appends ``charter`` to the versions ``before``, signed by the user (or with ``key``) if that signature is needed. Raises :class:`UsageError`."""
     from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.charter import read_charter
 
@@ -412,7 +422,7 @@ def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
         raise UsageError(str(error).removeprefix("malformed charter: ")) from error
     unsigned = read_draft((*before, seal(payload)))
     assert unsigned.proposal is not None
-    signer = open_identity()
+    signer = open_identity(key)
     counts = any(signer.key.hex() in missing.keys for missing in unsigned.proposal.missing)
     return read_draft((*before, seal(payload, signer))) if counts else unsigned
 

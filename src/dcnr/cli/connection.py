@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.membership.invite import Invite
-from dcnr.roles.state import joined_home, state_folder
+from dcnr.roles.state import STANDBY_COMMANDS, joined_home, standby_home, state_folder
 from dcnr.runtime.durable import lock, open_file, read_file, remove, replace_whole
 from dcnr.system.addresses import parse_hosts
 
@@ -125,6 +125,8 @@ def find_network(given: str | None, name: str = "") -> str:
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:
             return str(Invite(community=joined.community, addresses=joined.addresses))
+        if standby := standby_address(standby_home()):
+            return standby
         if Path(name).suffix or len(Path(name).parts) > 1:
             raise UsageError(
                 f"file not found: {name}. If it is a name on a network, start that with `dcnr up` or give --network ADDR"
@@ -135,6 +137,14 @@ def find_network(given: str | None, name: str = "") -> str:
         )
     warn_of_several(running, "; --network ADDR chooses another one")
     return running[0].address
+
+
+def standby_address(home: Path) -> str:
+    """Returns the address for commands of the standby that runs with this home; '' = none does."""
+    from dcnr.system.home_lock import user_of
+
+    file = home / STANDBY_COMMANDS
+    return read_file(file).decode() if file.exists() and user_of(home) else ""
 
 
 def _awaited() -> list[UpNote]:

@@ -40,6 +40,7 @@ from dcnr.cli import (
     pnode,
     serve,
     session,
+    standby,
     status,
     store,
     train,
@@ -86,6 +87,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "service": service.app,
         "pnode": pnode.pnode,
         "orchestrator": orchestrator.orchestrator,
+        "standby": standby.standby,
         "store": store.app,
     },
     "Govern a community": {

@@ -11,8 +11,10 @@ from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, warn
+from dcnr.cli.standby import block
 
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
+app.command("block")(block)
 
 NameArgument = Annotated[str, typer.Argument(help="The person's name.")]
 UrlOption = Annotated[

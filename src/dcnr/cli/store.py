@@ -13,6 +13,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
+from dcnr.cli.standby import take_over
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
 from dcnr.roles.state import state_folder
 
@@ -21,10 +22,12 @@ if TYPE_CHECKING:
     from dcnr.store.mirror.checking import Finding
 
 app = typer.Typer(
-    help="Check, repair and compare stores. A store holds checkpoints, logs and datasets.",
+    help="Check, repair, compare or take over a store. A store holds checkpoints, logs and datasets.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
+
+app.command("take-over")(take_over)
 
 _QUIET_S = 10.0
 """``dcnr store check --repair`` stops waiting for PNodes to upload missing VNode states after this long without one."""

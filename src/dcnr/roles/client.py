@@ -44,7 +44,9 @@ if TYPE_CHECKING:
 class NumpyDataClient(DataClient):
     """A client of one data service, which returns rows as numpy arrays, and of the PNodes that serve inference requests."""
 
-    def __init__(self, address: str, security: Security | None = None) -> None:
+    def __init__(self, address: str, security: Security | None = None, member: Security | None = None) -> None:
+        """``member``: the credentials for PNodes, if the orchestrator is called without any. Default: the user's."""
+        self._member = member
         self._arrays = CountedTable(NumpyBackend())
         self._orchestrator = address
         self._routed: Channels = security or PlainChannels(LIMITS)
@@ -67,8 +69,8 @@ class NumpyDataClient(DataClient):
         local orchestrator does not."""
         from dcnr.transport.grpc.client_tunnels import ClientTunnels
 
-        channels = self._routed
-        if self._security is None and (community := (await self._status()).community):
+        channels = self._member or self._routed
+        if self._security is self._member is None and (community := (await self._status()).community):
             from dcnr.roles.joining import client_security
             from dcnr.roles.state import client_key, joined_home
 

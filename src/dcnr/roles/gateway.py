@@ -23,6 +23,7 @@ from dcnr.runtime.keywords import function_of
 from dcnr.system.addresses import is_local
 
 if TYPE_CHECKING:
+    from dcnr.client.connect import AsyncClient
     from dcnr.client.requests import Requests
     from dcnr.people.examples import RatedExample
 
@@ -65,12 +66,29 @@ def run_gateway(options: GatewayOptions) -> None:
 
 
 async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
+    from dcnr.roles.client import connect_async
+
+    stopping, announcing = asyncio.Event(), asyncio.Event()
+    announcing.set()
+    await serve_gateway(options, listener, connect_async(options.network), stopping, announcing, signals=True)
+
+
+async def serve_gateway(
+    options: GatewayOptions,
+    listener: socket.socket,
+    client: AsyncClient,
+    stopping: asyncio.Event,
+    announcing: asyncio.Event,
+    *,
+    signals: bool = False,
+) -> None:
+    """Serves until ``stopping`` is set, and closes ``client``. Personal links name this gateway when ``announcing`` is set. ``signals``:
+    the gateway is its process's only role, so it handles signals and reports to a supervising parent."""
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
     from dcnr.inference.chat.templates import ChatTemplates
-    from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)
@@ -80,7 +98,7 @@ async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
     access = Access(keys=options.keys, hosts=allowed, origins=frozenset(options.origins), public_url=public_url)
     url = public_url or reachable_url("https" if tls else "http", address)
     async with (
-        connect_async(options.network) as client,
+        client,
         ChatTemplates() as templates,
         TextModels(client, templates, options.precision, options.warn) as models,
         DashboardFeed(client, access.public_url) as watch,
@@ -97,15 +115,21 @@ async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
             watch.end()  # Dashboards would stay connected for ever.
             server.handle_exit(number, None)
 
-        processes.on_stop_in(asyncio.get_running_loop(), end)
-        tasks = {asyncio.create_task(_announce(client, url, public=bool(access.public_url)))}
-        await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S)
+        async def end_when_stopping() -> None:
+            await stopping.wait()
+            end(0)
+
+        if signals:
+            processes.on_stop_in(asyncio.get_running_loop(), end)
+        tasks = {asyncio.create_task(_announce(client, url, announcing, public=bool(access.public_url)))}
+        await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S * announcing.is_set())
+        tasks.add(asyncio.create_task(end_when_stopping()))
         if not access.keys:
             tasks.add(asyncio.create_task(local.watch()))
             if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.
                 with suppress(Unavailable):
                     await local.get()
-        if supervised():  # Connections wait until the server accepts them.
+        if signals and supervised():  # Connections wait until the server accepts them.
             report_ready(address, address)
         else:
             options.ready(address)
@@ -117,8 +141,9 @@ async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
             await asyncio.wait(tasks)
 
 
-async def _announce(client: Requests, url: str, *, public: bool) -> None:
+async def _announce(client: Requests, url: str, announcing: asyncio.Event, *, public: bool) -> None:
     """Tells the network the address for personal links, as soon as an orchestrator answers."""
+    await announcing.wait()
     while True:
         try:
             await client.expect(m.AnnounceGateway(url=url, public=public), m.PersonList)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from dcnr.roles.metrics.endpoint import MetricsEndpoint
     from dcnr.runtime.ports import ClientCalls, EventSink
     from dcnr.store.mirror.mirror import Mirror
+    from dcnr.store.standby.reports import Standbys
     from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.links import LinkHub
@@ -87,14 +88,26 @@ def run_orchestrator(options: OrchestratorOptions) -> NoReturn:
             "0.0.0.0:50050, and cannot be combined with --insecure"
         )
     with process_in(options.home) as (folder, sink):
-        code = asyncio.run(_orchestrator(options, folder, sink))
+        code = asyncio.run(serve_store(options, folder, sink))
     # Do not exit normally: the interpreter would wait for calls to a store that does not answer.
     end_process(code)
 
 
-async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: EventSink) -> int:
+def complete_status(message: Message) -> Message:
+    """Adds to a ``Status`` what only the process knows."""
+    if not isinstance(message, Status):
+        return message
     import psutil
 
+    from dcnr.system import clock
+
+    return replace(message, resident_bytes=psutil.Process().memory_info().rss, unix_s=clock.unix_s())
+
+
+async def serve_store(
+    options: OrchestratorOptions, folder: HomeFolder, sink: EventSink, listens: Callable[[str], None] | None = None
+) -> int:
+    """Runs an orchestrator until shutdown, and returns the exit code. ``listens``: a former standby's callback for its address for commands."""
     from dcnr.data.remote.tables import RemoteTables
     from dcnr.dataservice.service import DataService
     from dcnr.inference.numpy_sampler import SamplingExecutor
@@ -110,6 +123,7 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
     from dcnr.session.dataset import shard_key
     from dcnr.store.mirror import starting
     from dcnr.store.opening import mirror_url, open_other, open_store
+    from dcnr.store.standby.reports import Standbys, WithStandbys
     from dcnr.system import clock
     from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.relay import Relay
@@ -149,7 +163,8 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
     lineage, mirror = await starting.begin(
         plain,
         target,
-        sure=sure,
+        sure=sure and not (security and security.community.standbys),  # One of them may have taken over.
+        was_standby=listens is not None,
         peer=folder.peer,
         open=open_mirror,
         limits=LIMITS,
@@ -158,12 +173,19 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
         tell=partial(logger.warning, "store: %s"),
     )
     await last_store.remember(folder, plain, lineage)
+    calls: ClientCalls = driver.clients if mirror is None else _WithMirror(driver.clients, mirror)
+    standbys = None if security is None else Standbys(plain, security.community, LIMITS, driver.post)
+    if standbys is not None:
+        nonce = folder.incarnation.nonce
+        calls = WithStandbys(
+            calls=calls, standbys=standbys, store=plain, stores=lineage.stores, nonce=nonce, limits=LIMITS
+        )
     hub = await listen_on(
         [options.listen],
         folder,
         "orchestrator",
         driver,
-        driver.clients if mirror is None else _WithMirror(driver.clients, mirror),
+        calls,
         data,
         security=security,
         commands=commands,
@@ -174,6 +196,8 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
         assert security is not None
         hub.descriptor = replace(hub.descriptor, addresses=await _outer_addresses(hub, mapper))
         security.record = record_of(security, hub.descriptor)
+    if listens is not None:
+        listens(hub.commands)
     if not supervised():
         options.ready(hub.commands or hub.descriptor.addresses[0])
     machine = OrchestratorMachine(
@@ -191,22 +215,17 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
         presence=None if security is None else presence(security, folder),
     )
     hub.dial_back.relays = machine.relays
-    this = psutil.Process()
-
-    def complete(message: Message) -> Message:
-        if isinstance(message, Status):
-            return replace(message, resident_bytes=this.memory_info().rss, unix_s=clock.unix_s())
-        return message
-
+    if isinstance(calls, WithStandbys):
+        calls.ready = lambda: machine.ready
     scraped: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
     if options.metrics is not None:
         from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 
-        measured = OrchestratorMetrics(machine, sink, plain, mirror)
+        measured = OrchestratorMetrics(machine, sink, plain, mirror, standbys)
         sink, scraped = measured.counters, options.metrics.serving(measured.collect)
     stop_on_signals(driver)
     announce_ready(hub)
-    async with _on_lan(security, hub), mapper.renewed(), _copying(mirror), scraped:
+    async with _on_lan(security, hub), mapper.renewed(), _copying(mirror), _watching(standbys), scraped:
         return await driver.run(
             machine,
             Ports(
@@ -214,7 +233,7 @@ async def _orchestrator(options: OrchestratorOptions, folder: HomeFolder, sink: 
                 home=folder,
                 sink=sink,
                 check_frame=machine.check_frame,
-                complete=complete,
+                complete=complete_status,
                 store=store,
                 refuses=refuses,
                 workers=(ThreadWorker(SamplingExecutor(driver.table)),),
@@ -253,6 +272,17 @@ async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
         yield
         if not task.done() and not mirror.state().problem:
             await asyncio.gather(*map(mirror.caught_up, ("community", "work", "people")))
+    finally:
+        task.cancel()
+
+
+@contextlib.asynccontextmanager
+async def _watching(standbys: Standbys | None) -> AsyncIterator[None]:
+    """Tells the state machine of the community's standbys during the block."""
+    task = asyncio.create_task(asyncio.sleep(0) if standbys is None else standbys.run())
+    task.add_done_callback(lambda done: done.cancelled() or done.result())
+    try:
+        yield
     finally:
         task.cancel()
 

@@ -7,6 +7,9 @@ from pathlib import Path
 
 from dcnr.platform import machine
 
+STANDBY_COMMANDS = "commands"
+"""File in a standby's home with the loopback address at which it takes commands."""
+
 
 def state_folder() -> Path:
     """Returns the folder of this user's homes, keys and services."""

@@ -21,6 +21,7 @@ LISTS = {
     "orchestrators": "orchestrator",
     "producers": "producer",
     "operators": "operator",
+    "standbys": "standby",
     "networks": "model",
     "datasets": "dataset",
 }
@@ -65,6 +66,7 @@ def _settings(charter: Charter) -> dict[str, str]:
         "gateway keys": "needed on loopback too" if charter.gateway_keys else "not needed on loopback",
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
+        "standby limit": f"{charter.standby_hours} h after its last complete copy",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",
         "protocol": f"version {charter.protocol_min} or later",
         "test network": "yes, PNodes may give wrong results on purpose" if charter.test else "no",
@@ -89,6 +91,8 @@ def print_changes(draft: Draft) -> None:
 
 def _differences(old: Charter, new: Charter) -> Iterator[str]:
     """Yields a description of each difference between two charter versions."""
+    if new.takeover:
+        yield "a standby takes over: its copy becomes the store, and the present store is never written again"
     for field, word in LISTS.items():
         before: tuple[str, ...] | None = getattr(old, field)
         after: tuple[str, ...] | None = getattr(new, field)
@@ -123,5 +127,7 @@ def say_next(draft: Draft, path: Path) -> None:
         warn(
             f"Found the community, on the machine of the orchestrator:  dcnr orchestrator --listen 0.0.0.0:50050 --charter {file}"
         )
+    elif charter.takeover:
+        warn(f"It has all signatures. On the standby's machine:  dcnr store take-over {file}")
     else:
         warn(f"It has all signatures. Let the network adopt it:  dcnr charter publish {file}")

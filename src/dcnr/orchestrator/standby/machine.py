@@ -94,7 +94,8 @@ class StandbyMachine(OrchestratorMachine):
         )
 
     def _begin(self) -> None:
-        assert self._admissions is not None and self._operators is not None
+        assert self._admissions is not None
+        assert self._operators is not None
         self._sessions.reading -= 1
         self._admissions.begin()
         self._operators.begin()

@@ -21,6 +21,7 @@ from dcnr.roles.metrics.events import EventCounters
 from dcnr.runtime.ports import EventSink, Store
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror.mirror import Mirror
+from dcnr.store.standby.reports import Standbys
 
 _DISK_PATIENCE_S = 1.0
 """Time for which a scrape waits for the size of the store's disk. A network file system may never answer."""
@@ -38,8 +39,15 @@ _SESSION_GAUGES = {
 class OrchestratorMetrics:
     """Collects the metrics of one orchestrator. Its events must go to :attr:`counters`, which passes them on to ``sink``."""
 
-    def __init__(self, machine: OrchestratorMachine, sink: EventSink, store: Store, mirror: Mirror | None) -> None:
-        self._machine, self._mirror = machine, mirror
+    def __init__(
+        self,
+        machine: OrchestratorMachine,
+        sink: EventSink,
+        store: Store,
+        mirror: Mirror | None,
+        standbys: Standbys | None = None,
+    ) -> None:
+        self._machine, self._mirror, self._standbys = machine, mirror, standbys
         self.counters = EventCounters(sink)
         self._started_at = time.monotonic()
         self._folder = store.root if isinstance(store, FolderStore) else None

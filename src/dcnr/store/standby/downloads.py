@@ -21,6 +21,8 @@ from dcnr.store.standby.remote import RemoteStore
 
 _FREE_BYTES = 256 << 20
 """Disk space that downloads leave to the queue, to people's logs and to other programs."""
+_SPARE_SHARE = 0.25
+"""Share of the disk limit that checkpoints, datasets and other releases leave to the next current release."""
 _MEASURE_S = 30.0
 
 
@@ -35,14 +37,14 @@ class Disk:
     _used_bytes: int = 0
     _measured_at: float = -math.inf
 
-    async def claim(self, size: int, spare_bytes: int) -> None:
-        """Raises :class:`NoCapacity` unless an object fits twice, as it does while it is copied, with ``spare_bytes`` to spare."""
+    async def claim(self, size: int, spare_share: float) -> None:
+        """Raises :class:`NoCapacity` unless an object fits twice, as it does while it is copied, with a share of the limit to spare."""
         now = asyncio.get_running_loop().time()
         if self.limit_bytes < math.inf and now > self._measured_at + _MEASURE_S:
             self._used_bytes, self._measured_at = await asyncio.to_thread(_size_of, self.mirror), now
-        if self._used_bytes + 2 * size + spare_bytes > self.limit_bytes:
+        if self._used_bytes + 2 * size > (1 - spare_share) * self.limit_bytes:
             raise NoCapacity(f"the standby's disk limit of {mb(int(self.limit_bytes))} is reached: raise its --disk")
-        if 2 * size + spare_bytes + _FREE_BYTES > (free := shutil.disk_usage(self.mirror).free):
+        if 2 * size + _FREE_BYTES > (free := shutil.disk_usage(self.mirror).free):
             raise NoCapacity(f"the standby's disk has only {mb(free)} free")
         self._used_bytes += size
 
@@ -52,8 +54,7 @@ class Downloads(SpaceWatch):
 
     def __init__(self, remote: RemoteStore, disk: Disk, lane: str) -> None:
         super().__init__(remote, lambda event: None)
-        self.spare_bytes = 0
-        """Disk space that these downloads leave to more urgent ones."""
+        self._spare_share = _SPARE_SHARE * (lane == "work")
         self._remote, self._disk, self._folder = remote, disk, disk.partial / lane
         self._open: tuple[str, int, Path | None] = "", 0, None
         """Key and size of the large object that is being read, and a file on this machine that has it."""
@@ -77,7 +78,7 @@ class Downloads(SpaceWatch):
             return await self._remote.get(key, start, length)
         with _own_disk():
             if not start:
-                await self._disk.claim(size, self.spare_bytes)
+                await self._disk.claim(size, self._spare_share)
             if (copied := self._disk.mirror / key).exists():  # A more urgent lane has overtaken this one.
                 file = copied
             partial = self._folder / key.rpartition("/")[2]

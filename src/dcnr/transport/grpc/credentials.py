@@ -128,6 +128,10 @@ class Security:
         if pin is not None:
             self.community.check_member(pin.record, pin.introduced)
 
+    def peer_at(self, address: str) -> PeerId | None:
+        """The peer that has last proven itself at an address; ``None`` = nobody has since it failed."""
+        return None if (pin := self._pins.get(address)) is None else pin.record.peer
+
     def is_orchestrator(self, address: str) -> bool:
         """Whether the peer at an address has proven the key of an orchestrator, and not only that of a standby."""
         pin = self._pins.get(address)

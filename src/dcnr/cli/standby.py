@@ -1,0 +1,232 @@
+"""``dcnr standby``, and the commands of its operator: ``dcnr store take-over`` and ``dcnr people block``."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from dcnr.cli.charter import read_files, signed_draft, write_new
+from dcnr.cli.connection import leave_note, standby_address
+from dcnr.cli.flags import headings
+from dcnr.cli.gateway import (
+    KEYS,
+    AllowOriginOption,
+    ApiKeyFileOption,
+    Exposure,
+    PublicUrlOption,
+    TlsCertOption,
+    TlsKeyOption,
+    open_keys,
+    parse_origins,
+)
+from dcnr.cli.metrics import MetricsOption, open_metrics
+from dcnr.cli.parsing import read_invite
+from dcnr.cli.show.charter import print_changes, say_next
+from dcnr.cli.show.output import duration, printable, say, warn
+from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
+from dcnr.roles.state import joined_home, standby_home
+from dcnr.system.addresses import parse_listen
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import Message
+
+HomeOption = Annotated[
+    Path | None,
+    typer.Option(help="Folder for the standby's key, log and mirror. Default: ~/.local/state/dcnr/standby."),
+]
+_CATCH_UP_S = 86400.0
+"""Deadline of a takeover, which may first copy from another standby, and then copies each session's checkpoints."""
+
+
+@headings(
+    {
+        "Resources": "disk up down pnode_home home",
+        "Connections": "listen metrics",
+        "OpenAI-compatible API and pages": "http public_url tls_cert tls_key api_key_file allow_origin",
+    }
+)
+def standby(
+    invite: Annotated[
+        str | None,
+        typer.Argument(help="An invite of the community, or a file that has it. Only needed the first time."),
+    ] = None,
+    listen: Annotated[str, typer.Option(metavar="ADDR", help="Address for PNodes, as HOST:PORT.")] = "0.0.0.0:50050",
+    http: Annotated[str, typer.Option(metavar="ADDR", help="Address of the gateway, as HOST:PORT.")] = "0.0.0.0:8000",
+    public_url: PublicUrlOption = "",
+    tls_cert: TlsCertOption = None,
+    tls_key: TlsKeyOption = None,
+    api_key_file: ApiKeyFileOption = None,
+    allow_origin: AllowOriginOption = "",
+    disk: Annotated[str, typer.Option(metavar="SIZE", help="Limit for the mirror, such as 20G. Default: none.")] = "",
+    up: Annotated[
+        str, typer.Option(metavar="RATE", help="Upload limit for weights and relaying, such as 5Mbit/s.")
+    ] = "",
+    down: Annotated[str, typer.Option(metavar="RATE", help="Download limit for the mirror and relaying.")] = "",
+    pnode_home: Annotated[
+        Path | None, typer.Option(help="Home of a PNode whose cached weights are used. Default: that of `dcnr join`.")
+    ] = None,
+    metrics: MetricsOption = None,
+    home: HomeOption = None,
+) -> None:
+    """Keep a community's model answering without its store. Copies the store, and runs a gateway and a relay until Ctrl-C.
+
+    It sees everything that the store has, so it starts when the charter names it. While the store is away, it places replicas and queues
+    submissions. `dcnr store take-over` makes it the store.
+    """
+    from dcnr.system.settings import parse_limits
+
+    folder, listen = home or standby_home(), parse_listen(listen)
+    limits = parse_limits({name: value for name, value in {"disk": disk, "up": up, "down": down}.items() if value})
+    target = read_invite(invite) if invite else None
+    exposure = Exposure.of(parse_listen(http, "--http"), public_url, tls_cert, tls_key)
+    keys = open_keys(exposure.url(exposure.listen), api_key_file or folder / KEYS)
+    from dcnr.roles.gateway import GatewayOptions
+    from dcnr.roles.standby import run_standby
+    from dcnr.roles.standby_process import StandbyOptions
+
+    def tell(sentence: str) -> None:
+        warn(f"{time.strftime('%H:%M:%S')}  {printable(sentence)}")
+
+    gateway = GatewayOptions(
+        network="",
+        listen=exposure.listen,
+        home=folder,
+        keys=keys,
+        origins=parse_origins(allow_origin),
+        public_url=exposure.public_url,
+        tls=exposure.tls,
+        ready=lambda address: tell(exposure.offers(address)),
+    )
+    options = StandbyOptions(
+        invite=target,
+        listen=listen,
+        home=folder,
+        gateway=gateway,
+        pnode_home=pnode_home or joined_home(),
+        disk_bytes=limits.disk or math.inf,
+        up_bytes_per_s=limits.up or math.inf,
+        down_bytes_per_s=limits.down or math.inf,
+        metrics=open_metrics(metrics, folder),
+        tell=tell,
+        became_store=lambda address: leave_note(address, folder),
+    )
+    run_standby(options)
+
+
+def _call(address: str, message: Message) -> Any:
+    import asyncio
+
+    from dcnr.transport.grpc.client import OrchestratorClient
+
+    async def call() -> Any:
+        async with OrchestratorClient(address) as client:
+            return await client.call(message, _CATCH_UP_S)
+
+    return asyncio.run(call())
+
+
+def take_over(
+    file: Annotated[
+        Path | None, typer.Argument(help="The charter file of this takeover, when other governors have signed it.")
+    ] = None,
+    key: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="A governor's key, from `dcnr identity backup`. Default: yours.")
+    ] = None,
+    catch_up: Annotated[bool, typer.Option("--catch-up", help="First copy from a standby that is fresher.")] = False,
+    home: HomeOption = None,
+) -> None:
+    """Make this machine's standby the store, for good. It is for a store that will not come back, and needs the governors' signatures.
+
+    Changes that the standby has not copied are lost. The command refuses while the store answers, or if a standby that answers is fresher.
+    """
+    from dcnr.protocol import messages as m
+    from dcnr.system.charter_files import read_draft
+    from dcnr.trust.takeover import takeover_charter
+
+    folder = home or standby_home()
+    if key is not None and not key.is_file():
+        raise UsageError(f"--key: file not found: {key}")
+    if not (address := standby_address(folder)):
+        raise Unavailable(f"no standby runs with home folder {folder}: start `dcnr standby` first, or give its --home")
+    if not _call(address, m.GetStatus()).is_standby:
+        raise Refused("this machine has taken over already")
+    copy: m.StandbyCopy = _call(address, m.TakeOver(catch_up=catch_up))
+    warn(
+        f"This standby's copy of the charter, members, people and current model is {duration(copy.state.age_s)} old. Later changes "
+        "are missing: repeat removals of people and machines, key renewals, withdrawals and rollbacks."
+    )
+    if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + 60:
+        warn("Its sessions, datasets and other releases may be older.")
+    if not copy.state.direct:
+        warn("Other machines may not reach this one: forward the port of its --listen in the router's settings.")
+    if file is None:
+        charters = read_draft(copy.charters).charters
+        own = next(each for each in charters.current.standbys if _peer(each) == copy.state.peer)
+        draft = signed_draft(takeover_charter(charters, own, time.time()), charters.envelopes, key)
+    else:
+        draft = read_files([file])
+    print_changes(draft)
+    if draft.proposal is not None:
+        say_next(draft, file or write_new(Path(f"charter-{draft.newest.charter.version}.json"), draft))
+        raise Refused("nothing has changed yet: give a governor's --key FILE, or the file with all signatures")
+    _call(address, m.TakeOver(charters=draft.charters.envelopes, catch_up=catch_up))
+    _await_store(folder, address)
+    say("This machine has the community's store. PNodes and the other standbys follow it; `dcnr status` shows them.")
+
+
+def _peer(key: str) -> str:
+    from dcnr.membership.identity import peer_of
+
+    return peer_of(bytes.fromhex(key))
+
+
+def _await_store(folder: Path, address: str) -> None:
+    """Waits until the former standby answers as the store. Raises :class:`Unavailable` if its process ends."""
+    from dcnr.protocol.messages import GetStatus, ListReleases
+
+    while standby_address(folder):
+        try:
+            if not _call(address, GetStatus()).is_standby and _call(address, ListReleases()):
+                return
+        except DCNRError:
+            pass
+        threading.Event().wait(0.5)
+    raise Unavailable("the standby has ended during its takeover: its output says why, and its next start continues")
+
+
+def block(
+    name: Annotated[str, typer.Argument(help="The person's name, or the key.")],
+    undo: Annotated[bool, typer.Option("--undo", help="Accept the key again.")] = False,
+    home: HomeOption = None,
+) -> None:
+    """Refuse a person's key at this machine's standby. It needs no store, and holds until the key is renewed or this machine takes over."""
+    from contextlib import suppress
+
+    from dcnr.errors import AlreadyExists
+    from dcnr.people.directory import KEY_PREFIX, Directory, key_sha256
+    from dcnr.session.standby import BLOCKED
+    from dcnr.store.folder import FolderStore
+    from dcnr.store.mirror.markers import BEGUN
+
+    root = (home or standby_home()).absolute() / "store"
+    if not root.is_dir() or (root / BEGUN).exists():
+        raise UsageError(f"{root.parent} is not the home of a standby: give its --home, or use `dcnr people remove`")
+    mirror, directory = FolderStore(root), Directory()
+    for entry in mirror.list_now(Directory.key(0).rstrip("0")):
+        directory.take(mirror.get_now(entry))
+    is_key = name.startswith(KEY_PREFIX)
+    digest = key_sha256(name) if is_key else directory.find(name).key_sha256
+    if undo:
+        mirror.delete_now(f"{BLOCKED}{digest}")
+    else:
+        with suppress(AlreadyExists):
+            mirror.create_now(f"{BLOCKED}{digest}", b"")
+    whose = "the key" if is_key else f"the key of {printable(name)}"
+    say(
+        f"{whose} is {'accepted again' if undo else 'refused'} at this standby, within seconds. Other gateways are not affected"
+    )

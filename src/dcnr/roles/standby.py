@@ -1,0 +1,158 @@
+"""The process of ``dcnr standby``: a gateway, in front of a standby that may become the community's store."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from dataclasses import replace
+from functools import partial
+from typing import NoReturn
+
+from dcnr.client.connect import AsyncClient
+from dcnr.config import LIMITS
+from dcnr.errors import DCNRError, UsageError
+from dcnr.membership.community import COMMUNITY, Community, remembered
+from dcnr.platform import processes
+from dcnr.protocol.messages import Message
+from dcnr.roles.client import TOOLKIT, NumpyDataClient
+from dcnr.roles.gateway import serve_gateway
+from dcnr.roles.joining import open_community
+from dcnr.roles.orchestrator import OrchestratorOptions, serve_store
+from dcnr.roles.process import end_process, process_in
+from dcnr.roles.standby_process import StandbyOptions, StandbyProcess
+from dcnr.roles.state import STANDBY_COMMANDS
+from dcnr.roles.web import address_of, listening
+from dcnr.runtime.ports import EventSink, Store
+from dcnr.store.opening import open_store
+from dcnr.store.standby import queue, takeover
+from dcnr.system.addresses import is_local
+from dcnr.system.home import HomeFolder, community_of
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.credentials import Security
+from dcnr.trust.takeover import has_taken_over
+
+_RETRY_S = 2.0
+
+
+def run_standby(options: StandbyOptions) -> NoReturn:
+    """Runs a standby until it gets a signal, then exits the process. Raises :class:`~dcnr.errors.DCNRError` if it cannot start."""
+    with process_in(options.home, quiet=True) as (folder, sink), listening(options.gateway.listen) as listener:
+        code = asyncio.run(_Lifetime(options, folder, sink, listener).run())
+    end_process(code)
+
+
+class _Lifetime:
+    """Runs one standby after another, and finally the store's orchestrator. The gateway outlasts them, so chats go on."""
+
+    def __init__(self, options: StandbyOptions, folder: HomeFolder, sink: EventSink, listener: socket.socket) -> None:
+        self._options, self._folder, self._sink, self._listener = options, folder, sink, listener
+        self._commands = f"127.0.0.1:{0 if is_local(options.listen) else options.listen.rpartition(':')[2]}"
+        self._listening, self._is_store, self._stopping = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def run(self) -> int:
+        folder, options = self._folder, self._options
+        mirror = await open_store(str(options.home / "store"), os.environ)
+        gateway = asyncio.create_task(self._gateway())
+        gateway.add_done_callback(lambda task: task.cancelled() or task.result())  # A bug is logged at once.
+        try:
+            while True:
+                processes.on_stop_in(asyncio.get_running_loop(), lambda number: end_process(0))
+                community, addresses = await self._named()
+                if has_taken_over(community.charters, folder.key.key.hex()):
+                    return await self._as_store(mirror, community)
+                standby = StandbyProcess(options, folder, community, address_of(options.gateway.listen, self._listener))
+                code = await standby.run(mirror, addresses, self._commands, self._sink, self._listens)
+                if not standby.restarts:
+                    return code
+                folder.continue_above(folder.incarnation.boot)
+        finally:
+            self._stopping.set()
+            await asyncio.wait({gateway}, timeout=LIMITS.http_leave_s * self._listening.is_set())
+
+    def _known(self) -> tuple[Community, tuple[str, ...]]:
+        """Returns the community as the home knows it, and the addresses of its orchestrators. Raises :class:`UsageError`."""
+        invite, saved, home = self._options.invite, community_of(self._folder.path), self._options.home
+        if saved is None and invite is not None:
+            return open_community(invite.community), invite.addresses
+        if saved is None:
+            raise UsageError(f"home folder {home} is not yet a standby's: `dcnr standby INVITE` names the community")
+        if invite is not None and invite.community != saved.community:
+            raise UsageError(
+                f"home folder {home} belongs to another community, {saved.community[:12]}: choose another --home"
+            )
+        addresses = *saved.addresses, *(invite.addresses if invite else ())
+        return open_community(saved.community, saved.charters), tuple(dict.fromkeys(addresses))
+
+    async def _named(self) -> tuple[Community, tuple[str, ...]]:
+        """Waits until the charter names this standby, and returns what :meth:`_known` does."""
+        folder, (community, addresses), told = self._folder, self._known(), ""
+        key, security = folder.key.key.hex(), Security(signer=folder.key, peer=folder.peer, community=community)
+        while folder.peer not in community.standbys and not (
+            community.charters.versions and has_taken_over(community.charters, key)
+        ):
+            await asyncio.sleep(_RETRY_S * bool(told))
+            problem = ""
+            for address in addresses:
+                security.forget(address)
+                try:  # Every server shows the charter before a call.
+                    await (await security.open_channel(address, LIMITS.control_bytes)).close()
+                except DCNRError as error:
+                    problem = str(error)
+            if community.charters.versions:
+                folder.persist(COMMUNITY, remembered(community, addresses))
+                problem = (
+                    "the charter does not name this standby, which would see everything that the store has. It starts when a "
+                    f"governor has run:  dcnr charter propose --add-standby {key}"
+                )
+            if problem != told and folder.peer not in community.standbys:
+                self._options.tell(told := problem)
+        return community, addresses
+
+    def _listens(self, commands: str) -> None:
+        self._commands = commands
+        self._folder.persist(STANDBY_COMMANDS, commands.encode())
+        self._listening.set()
+
+    async def _gateway(self) -> None:
+        """Runs the gateway, which calls this process on loopback, and proves the standby's key to PNodes."""
+        await self._listening.wait()
+        member = Security(signer=self._folder.key, peer=self._folder.peer, community=self._known()[0])
+        client = AsyncClient(self._commands, replace(TOOLKIT, open_data=partial(NumpyDataClient, member=member)))
+        await serve_gateway(self._options.gateway, self._listener, client, self._stopping, self._is_store)
+
+    async def _as_store(self, mirror: Store, community: Community) -> int:
+        options = self._options
+        await takeover.prepare(mirror, community.charters.envelopes)
+
+        def listens(commands: str) -> None:
+            self._listens(commands)
+            self._is_store.set()
+            options.tell("this machine has taken over, and has the community's store")
+
+        orchestrator = OrchestratorOptions(
+            listen=options.listen,
+            home=options.home,
+            commands=self._commands,
+            metrics=options.metrics,
+            ready=options.became_store,
+        )
+        delivery = asyncio.create_task(self._deliver(mirror))
+        try:
+            return await serve_store(orchestrator, self._folder, self._sink, listens)
+        finally:
+            delivery.cancel()
+
+    async def _deliver(self, mirror: Store) -> None:
+        """Delivers the queue that this process had as a standby to its own store."""
+        await self._is_store.wait()
+
+        async def call(message: Message) -> object:
+            async with OrchestratorClient(self._commands) as client:
+                return await client.call(message)
+
+        while True:
+            with contextlib.suppress(DCNRError):
+                return await queue.deliver(mirror, call)
+            await asyncio.sleep(_RETRY_S)

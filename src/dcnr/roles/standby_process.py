@@ -1,0 +1,301 @@
+"""The wiring of a running standby: its state machine and its follower, connected with the transport and the mirror's folder."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import secrets
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dcnr.config import LIMITS
+from dcnr.dataservice.pacer import Pacer
+from dcnr.dataservice.service import DataService
+from dcnr.errors import Unreachable
+from dcnr.ids import PeerId
+from dcnr.machine import AddressesChanged, Event
+from dcnr.membership.community import COMMUNITY, Community, remembered
+from dcnr.membership.invite import Invite
+from dcnr.membership.reachability import ReachabilityVerdict, is_ip, join_address, parse_near
+from dcnr.orchestrator.standby.copy_age import AGE
+from dcnr.orchestrator.standby.machine import StandbyMachine
+from dcnr.protocol import messages as m
+from dcnr.roles.gateway import GatewayOptions
+from dcnr.roles.joining import presence, read_exclusions
+from dcnr.roles.orchestrator import complete_status
+from dcnr.roles.process import announce_ready, listen_on, seed_of, stop_on_signals
+from dcnr.runtime.driver import Driver, Ports
+from dcnr.runtime.ports import EventSink, Store
+from dcnr.runtime.store_space import SpaceWatch
+from dcnr.runtime.tensors import CountedTable, NumpyBackend
+from dcnr.store.standby import history
+from dcnr.store.standby.calls import StandbyCalls
+from dcnr.store.standby.downloads import Disk, Downloads
+from dcnr.store.standby.follower import Follower
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.reports import Standbys
+from dcnr.store.standby.served import ServedMirror
+from dcnr.store.standby.takeover import Takeover
+from dcnr.system import clock
+from dcnr.system.addresses import host_of, is_local
+from dcnr.system.home import HomeFolder
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.link import BandwidthLimits
+from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.reach import Reach
+from dcnr.transport.grpc.relay import Relay
+from dcnr.transport.grpc.transport import refuses
+from dcnr.transport.port_mapping import PortMapper
+
+if TYPE_CHECKING:
+    from dcnr.roles.metrics.endpoint import MetricsEndpoint
+
+logger = logging.getLogger(__name__)
+
+_WATCH_S = 0.5
+_WHILE_FRESH = frozenset({"Attach", "Connect", "GetObject", "GetEvidence", "GetDataset", "ListDatasets"})
+"""The calls of the relay and the data service, which a standby with a stale copy refuses: it may not know of exclusions."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StandbyOptions:
+    """``invite``: ``None`` = the home knows the community. ``pnode_home``: of the PNode whose cached weights are used. ``tell`` gets
+    sentences for the operator. ``became_store`` is called with the address for commands after a takeover."""
+
+    invite: Invite | None
+    listen: str
+    home: Path
+    gateway: GatewayOptions
+    pnode_home: Path
+    disk_bytes: float = math.inf
+    up_bytes_per_s: float = math.inf
+    down_bytes_per_s: float = math.inf
+    metrics: MetricsEndpoint | None = None
+    tell: Callable[[str], None] = logger.info
+    became_store: Callable[[str], None] = lambda address: None
+
+
+class _PacedReads(SpaceWatch):
+    """Wraps the store of a data service, so that the weights that it passes on count towards an upload limit."""
+
+    def __init__(self, store: Store, pacer: Pacer) -> None:
+        super().__init__(store, lambda event: None)
+        self._pacer = pacer
+
+    async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
+        await self._pacer.take(len(data := await super().get(key, start, length)))
+        return data
+
+
+class StandbyProcess:
+    """The components of a standby, until it ends, takes over or begins a new copy. It is the :class:`~.follower.Host` of its follower.
+    ``http``: the address at which its gateway listens."""
+
+    hub: LinkHub
+    machine: StandbyMachine
+    follower: Follower
+
+    def __init__(self, options: StandbyOptions, folder: HomeFolder, community: Community, http: str) -> None:
+        self._options, self._folder, self._community, self._http = options, folder, community, http
+        self._security = Security(
+            signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate
+        )
+        self._driver = Driver(CountedTable(NumpyBackend()), LIMITS)
+        self._pace = BandwidthLimits(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
+        self._disk = Disk(
+            mirror=folder.path / "store",
+            partial=folder.path / "downloads",
+            cache=options.pnode_home / "serving",
+            limit_bytes=options.disk_bytes,
+        )
+        self._reach: Reach | None = None
+        self._addresses: tuple[str, ...] = ()
+        """The addresses at which others reach this standby; none until that has been tested."""
+        self._met: dict[str, None] = {}
+        """The addresses at which orchestrators and standbys have answered, the most recent last."""
+        self._saved = b""
+        self._reachability = ""
+        self.restarts = False
+        self.tell = options.tell
+
+    async def run(
+        self, mirror: Store, addresses: tuple[str, ...], commands: str, sink: EventSink, listens: Callable[[str], None]
+    ) -> int:
+        """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
+        folder, driver, community, secret = self._folder, self._driver, self._community, secrets.token_bytes(32)
+        source, served = await history.open_mirror(mirror), ServedMirror(mirror)
+        await served.open()
+        await read_exclusions(mirror, community)
+        self.follower = follower = Follower(
+            host=self,
+            peer=folder.peer,
+            mirror=mirror,
+            served=served,
+            source=source,
+            addresses=addresses,
+            standbys=Standbys(served, community, LIMITS, driver.post),
+            limits=LIMITS,
+            pacer=self._pace.down,
+            unix_s=clock.unix_s,
+        )
+        takeover = Takeover(follower, community, folder.key.key.hex(), self.restart)
+        self.hub = hub = await listen_on(
+            [self._options.listen],
+            folder,
+            "orchestrator",
+            driver,
+            StandbyCalls(machine=driver.clients, follower=follower, takeover=takeover),
+            DataService(_PacedReads(served, self._pace.up), secret, clock.monotonic),
+            security=self._security,
+            commands=commands,
+            pace=self._pace,
+            relay=Relay(LIMITS, self._pace),
+        )
+        self.machine = machine = StandbyMachine(
+            saved_age=folder.load(AGE),
+            copy_of="" if source is None else source.stores[-1],
+            peer=folder.peer,
+            incarnation=folder.incarnation,
+            addresses=hub.descriptor.addresses,
+            secret=secret,
+            limits=LIMITS,
+            seed=seed_of(folder),
+            wall_clock=lambda _: clock.unix_s(),
+            store=mirror.url,
+            community=community,
+            signer=folder.key,
+            presence=presence(self._security, folder),
+        )
+        self._own = hub.descriptor.addresses[0]
+        hub.dial_back.relays, hub.tunnels.orchestrator = machine.relays, self._relay_address
+        self._security.check_available = self._check_available
+        scraped: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+        if self._options.metrics is not None:
+            from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
+
+            measured = OrchestratorMetrics(machine, sink, mirror, None, follower.standbys)
+            sink, scraped = measured.counters, self._options.metrics.serving(measured.collect)
+        stop_on_signals(driver)
+        listens(hub.commands)
+        announce_ready(hub)
+        ports = Ports(links=hub, home=folder, sink=sink, check_frame=machine.check_frame, store=served, refuses=refuses)
+        mapper = PortMapper()
+        async with scraped, asyncio.TaskGroup() as group:
+            works = [follower.run(), self._watch(), *self._reaching(mapper)]
+            tasks = [group.create_task(work) for work in works]
+            code = await driver.run(machine, replace(ports, complete=complete_status))
+            for task in tasks:
+                task.cancel()
+        await mapper.close()
+        return code
+
+    def _check_available(self, call: str) -> None:
+        if call in _WHILE_FRESH and self.follower.link is None and (reason := self.machine.stale):
+            raise Unreachable(reason)
+
+    async def _watch(self) -> None:
+        """Saves the charter and the store's addresses, restarts if the charter gives this machine another role, and narrates."""
+        machine, told = self.machine, ""
+        while True:
+            await asyncio.sleep(_WATCH_S)
+            with contextlib.suppress(OSError):  # The next look tries again.
+                self._save()
+                if self._folder.peer not in self._community.standbys:
+                    self.restart()
+            if machine.waits_for:
+                state = f"{machine.stale or 'serving from its copy'}. Decisions wait for {machine.waits_for}"
+            else:
+                state = (
+                    "copying the store"
+                    if machine.stale
+                    else "the store answers, and this standby has a copy to serve from"
+                )
+            if state != told:
+                self.tell(told := state)
+
+    def _save(self) -> None:
+        if (data := remembered(self._community, self.follower.addresses)) != self._saved:
+            self._folder.persist(COMMUNITY, data)
+            self._saved = data
+
+    # --- reachability ---------------------------------------------------------------------------------------
+
+    def _reaching(self, mapper: PortMapper) -> list[Coroutine[Any, Any, None]]:
+        if is_local(self.hub.listen):
+            self._addresses = self.hub.descriptor.addresses
+            return []
+        self._reach = Reach(
+            hub=self.hub,
+            server=self.hub.listen,
+            orchestrators=lambda: list(reversed(self._met))[: LIMITS.reach_asked],
+            report=self._on_reachability,
+            announce=self._announce,
+            map_port=mapper.map,
+            only_confirmed=True,
+        )
+        return [self._reach.run()]
+
+    async def _announce(self) -> None:
+        """Adopts the tested addresses. One at which an orchestrator has reached this standby in a LAN stays valid without that one."""
+        nears = ((address, parse_near(address)) for address in self.hub.descriptor.addresses)
+        addresses = (near[1] if near and not is_ip(near[0]) else address for address, near in nears)
+        self._addresses = tuple(sorted(dict.fromkeys(addresses), key=lambda address: "/" in address))
+        self._driver.post(AddressesChanged(addresses=self._addresses))
+
+    def _on_reachability(self, verdict: ReachabilityVerdict) -> None:
+        if verdict.state != self._reachability:
+            advice = f". People elsewhere cannot use its gateway: {verdict.advice}" * bool(verdict.advice)
+            self.tell(f"this standby is {verdict.state}{advice}")
+        self._reachability = verdict.state
+
+    def _relay_address(self, peer: PeerId) -> str:
+        """Returns the address of the orchestrator or standby with this id, as a relay. Raises :class:`Unreachable`."""
+        if peer == self._folder.peer:
+            return self._own
+        if (address := next((each for each in self._met if self._security.peer_at(each) == peer), None)) is None:
+            raise Unreachable(f"relay {peer} does not answer")
+        return address
+
+    # --- the follower's host --------------------------------------------------------------------------------
+
+    def connect(self, address: str) -> OrchestratorClient:
+        return OrchestratorClient(address, LIMITS, security=self._security)
+
+    def is_orchestrator(self, address: str) -> bool:
+        return self._security.is_orchestrator(address)
+
+    async def met(self, address: str) -> None:
+        self._met.pop(address, None)
+        self._met[address] = None
+        if self._reach is not None:
+            await self._reach.ready(address)
+            await self._announce()
+
+    def own_state(self) -> m.StandbyState:
+        state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.machine.age_s)
+        gateway, (host, _, port) = self._options.gateway, self._http.rpartition(":")
+        if (
+            gateway.public_url or not state.direct
+        ):  # An address in its own LAN would lead others to a stranger's machine.
+            return replace(state, url=gateway.public_url)
+        if is_local(self._http) and not is_local(self.hub.listen):
+            return state
+        where = join_address(host_of(state.direct[0]), int(port)) if host in ("0.0.0.0", "[::]") else self._http
+        return replace(state, url=f"{'https' if gateway.tls else 'http'}://{where}")
+
+    def reader(self, remote: RemoteStore, lane: str) -> Store:
+        return Downloads(remote, self._disk, lane)
+
+    def post(self, event: Event) -> None:
+        self._driver.post(event)
+
+    def restart(self) -> None:
+        self._save()
+        self.restarts = True
+        # A client's reply should leave first.
+        asyncio.get_running_loop().call_later(LIMITS.redial_first_s, self._driver.shutdown, "it starts again")
