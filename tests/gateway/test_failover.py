@@ -80,7 +80,7 @@ async def answer(session):
 @pytest.mark.parametrize("fault", ["SIGKILL", "SIGSTOP"])
 async def test_a_standby_streams_when_the_founder_is_dead_or_frozen(proxy, language, fault, tmp_path):
     command = [sys.executable, "-m", __name__, certified(tmp_path / "founder")]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=GUIDE.parents[2]) as founder:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=GUIDE.parents[2]) as founder:  # noqa: ASYNC220
         try:
             async with one_name(proxy, language, tmp_path, founder.stdout.readline().strip()) as (
                 session,
@@ -120,7 +120,7 @@ async def test_a_gateway_without_an_orchestrator_is_passed_over(proxy, language,
 
 async def _founder(home):
     async with gateway(home, Model(says="founder")) as address:
-        print(address, flush=True)
+        print(address, flush=True)  # noqa: T201
         await asyncio.Event().wait()
 
 
