@@ -267,7 +267,9 @@ class StandbyProcess:
         return OrchestratorClient(address, LIMITS, security=self._security)
 
     def is_orchestrator(self, address: str) -> bool:
-        return self._security.is_orchestrator(address)
+        if not (named := self._security.is_orchestrator(address)):
+            self._security.forget(address)  # The next connection fetches its charter again.
+        return named
 
     async def met(self, address: str) -> None:
         self._met.pop(address, None)

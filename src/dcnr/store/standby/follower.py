@@ -155,7 +155,8 @@ class Follower:
             following: dict[str, asyncio.Task[None]] = {}
             while True:
                 # Another standby is watched too, because it may become the store.
-                known = dict.fromkeys((*self.addresses, *(each for one in self.others() for each in one.direct)))
+                others = (address for other in self.others() for address in other.direct)
+                known = dict.fromkeys((*self.addresses, *self.standbys.promoted(), *others))
                 for address in [address for address in following if address not in known]:
                     following.pop(address).cancel()
                 following |= {each: tasks.create_task(self._follow(each)) for each in known if each not in following}

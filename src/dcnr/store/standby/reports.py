@@ -13,6 +13,7 @@ from dcnr.errors import StoreError, Unavailable
 from dcnr.ids import PeerId
 from dcnr.machine import CommitCopied, Event
 from dcnr.membership.community import Community
+from dcnr.membership.identity import peer_of
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls, Store
@@ -48,12 +49,21 @@ class Standbys:
             states.append(replace(state, silent_s=silent_s, behind_s=behind_s, age_s=age_s))
         return tuple(states)
 
+    def _orchestrators(self) -> list[PeerId]:
+        return [peer_of(bytes.fromhex(key)) for key in self._community.charter.orchestrators]
+
+    def promoted(self) -> list[str]:
+        """Returns the direct addresses of the former standbys that the charter now names as orchestrators."""
+        return [
+            each for peer in self._orchestrators() if peer in self._known for each in self._known[peer].state.direct
+        ]
+
     def is_living(self, state: m.StandbyState) -> bool:
         return 0 <= state.silent_s < 2 * self._limits.standby_silence_s
 
     def heard(self, state: m.StandbyState) -> None:
         """Records the state of a standby, as it was ``state.silent_s`` ago, unless a newer one is known."""
-        if state.peer not in self._community.standbys:
+        if state.peer not in (*self._community.standbys, *self._orchestrators()):
             return
         at = None if state.silent_s < 0 else asyncio.get_running_loop().time() - state.silent_s
         known = self._known.setdefault(state.peer, _Standby(state=state))

@@ -76,7 +76,11 @@ class Takeover:
 
     async def _check(self, *, catch_up: bool) -> m.StandbyCopy:
         follower = self._follower
-        addresses = [*follower.addresses, *(address for other in follower.others() for address in other.addresses)]
+        addresses = [
+            *follower.addresses,
+            *follower.standbys.promoted(),
+            *(address for other in follower.others() for address in other.addresses),
+        ]
         replies = await asyncio.gather(*map(self._ask, addresses))
         others = [(address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None]
         own = await self.inspect()
