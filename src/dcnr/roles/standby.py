@@ -21,7 +21,7 @@ from dcnr.roles.gateway import serve_gateway
 from dcnr.roles.joining import open_community
 from dcnr.roles.orchestrator import OrchestratorOptions, serve_store
 from dcnr.roles.process import end_process, process_in
-from dcnr.roles.standby_process import StandbyOptions, StandbyProcess
+from dcnr.roles.standby_process import MAPPED, StandbyOptions, StandbyProcess
 from dcnr.roles.state import STANDBY_COMMANDS
 from dcnr.roles.web import address_of, listening
 from dcnr.runtime.ports import EventSink, Store
@@ -135,6 +135,7 @@ class _Lifetime:
             listen=options.listen,
             home=options.home,
             commands=self._commands,
+            upnp=self._folder.load(MAPPED) is not None and not is_local(options.listen),
             metrics=options.metrics,
             ready=options.became_store,
         )

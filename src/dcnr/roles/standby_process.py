@@ -20,7 +20,7 @@ from dcnr.ids import PeerId
 from dcnr.machine import AddressesChanged, Event
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.invite import Invite
-from dcnr.membership.reachability import ReachabilityVerdict, is_ip, join_address, parse_near
+from dcnr.membership.reachability import PortMapping, ReachabilityVerdict, is_ip, join_address, parse_near
 from dcnr.orchestrator.standby.copy_age import AGE
 from dcnr.orchestrator.standby.machine import StandbyMachine
 from dcnr.protocol import messages as m
@@ -57,6 +57,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+MAPPED = "upnp"
+"""Empty file in a standby's home if its router has mapped a port for it, which it then also needs as the store."""
 _WATCH_S = 0.5
 _WHILE_FRESH = frozenset({"Attach", "Connect", "GetObject", "GetEvidence", "GetDataset", "ListDatasets"})
 """The calls of the relay and the data service, which a standby with a stale copy refuses: it may not know of exclusions."""
@@ -229,13 +231,20 @@ class StandbyProcess:
         if is_local(self.hub.listen):
             self._addresses = self.hub.descriptor.addresses
             return []
+
+        async def map_port(host: str, port: int) -> PortMapping:
+            if (mapping := await mapper.map(host, port)).port:
+                with contextlib.suppress(OSError):
+                    self._folder.persist(MAPPED, b"")
+            return mapping
+
         self._reach = Reach(
             hub=self.hub,
             server=self.hub.listen,
             orchestrators=lambda: list(reversed(self._met))[: LIMITS.reach_asked],
             report=self._on_reachability,
             announce=self._announce,
-            map_port=mapper.map,
+            map_port=map_port,
             only_confirmed=True,
         )
         return [self._reach.run()]

@@ -2,7 +2,8 @@
 
 ::
 
-    standby/queue/finding/<id>     an audit that an untrusted PNode has failed: release, precision, receipts
+    standby/queue/finding/<id>.<peer>
+                                   an audit that an untrusted PNode has failed: release, precision, receipts
     standby/queue/retract/<id>     a withdrawal: person, id
     standby/queue/submit/<id>      a submission: person, id, example, unix_s
     standby/blocked/<sha256>       a personal key that the standby's operator has blocked

@@ -46,8 +46,8 @@ class ResponseAudits:
     def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
         self._effects, self._auditors, self._models = effects, auditors, models
         self._admissions = admissions
-        self.defer: Callable[[Sha256, Sequence[m.Signed], ModelVersion], None] | None = None
-        """At a standby, which cannot quarantine: queues a failed response's id, its receipt with the auditors', and its weights."""
+        self.defer: Callable[[ResponseReceipt, Sequence[m.Signed], ModelVersion], None] | None = None
+        """At a standby, which cannot quarantine: queues a failed response, its signed receipt with the auditors', and its weights."""
         self._audited: set[Sha256] = set()
         """Ids of the responses whose audits are in progress."""
         self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
@@ -126,7 +126,7 @@ class ResponseAudits:
         self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
         if result == FAILED and self.defer is not None:
-            self.defer(response.id, (signed, *(each.signed for each in results)), served.weights)
+            self.defer(response, (signed, *(each.signed for each in results)), served.weights)
         elif result == FAILED:
             evidence = self._accuse(response, signed, _differing(response, results), served.weights)
         elif result == PASSED and doubted:

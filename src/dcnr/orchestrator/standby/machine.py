@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.errors import Unavailable, UnknownName, Unreachable
-from dcnr.ids import Sha256
+from dcnr.ids import PeerId
 from dcnr.machine import AddressesChanged, Effect, Event, Instant, Tick
 from dcnr.membership.community import BALLOT_CALLS
 from dcnr.model.graph import json_bytes
@@ -18,6 +18,7 @@ from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_to_json
 from dcnr.session.standby import FINDING, MirrorCompleted, StoreSeen, queue_key
+from dcnr.trust.responses import ResponseReceipt
 
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents
 """The requests that a standby answers however old its copy is."""
@@ -99,6 +100,15 @@ class StandbyMachine(OrchestratorMachine):
         self._sessions.reading -= 1
         self._admissions.begin()
         self._operators.begin()
+        self._effects.flows.start(self._keep_distrusting())
+
+    async def _keep_distrusting(self) -> None:
+        """Gives no requests to a PNode for as long as a finding against it waits, also after a restart."""
+        effects = self._effects
+        while True:
+            for key in await effects.listed(queue_key(FINDING, "")):
+                effects.nodes.distrust(PeerId(key.rpartition(".")[2]))
+            await effects.pause(effects.limits.quarantine_first_s / 2)
 
     async def _answer(self, request: int, message: Any, local: bool) -> m.Message | None:
         """Answers what needs no decision. Other requests get :class:`Unreachable`, on which a client tries the next orchestrator."""
@@ -122,11 +132,11 @@ class StandbyMachine(OrchestratorMachine):
             raise UnknownName(f"this standby has no release {target!r}, and only the community's store knows sessions")
         return await self._clients.targets.for_replicas(target, precision)
 
-    def _queue_finding(self, response: Sha256, receipts: Sequence[m.Signed], weights: ModelVersion) -> None:
+    def _queue_finding(self, response: ResponseReceipt, receipts: Sequence[m.Signed], weights: ModelVersion) -> None:
         assert weights.release is not None
         entry = {"do": FINDING, "release": weights.release.id, "precision": weights.precision}
         data = json_bytes(entry | {"receipts": [signed_to_json(receipt) for receipt in receipts]})
-        self._effects.flows.start(self._effects.write(queue_key(FINDING, response), data))
+        self._effects.flows.start(self._effects.write(queue_key(FINDING, f"{response.id}.{response.peer}"), data))
 
-    def _status(self, peer: Any) -> m.Status:
+    def _status(self, peer: PeerId) -> m.Status:
         return replace(super()._status(peer), is_standby=True, waits_for=self.waits_for)

@@ -16,6 +16,7 @@ from dcnr.errors import NoCapacity, StoreUnavailable
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import open_file, remove
 from dcnr.runtime.store_space import SpaceWatch
+from dcnr.session.release import WEIGHTS
 from dcnr.store.mirror.layout import LARGE, hash_in
 from dcnr.store.standby.remote import RemoteStore
 
@@ -63,7 +64,8 @@ class Downloads(SpaceWatch):
         if not key.endswith(LARGE) or (sha256 := hash_in(key)) is None:
             return await self._remote.size(key)
         with _own_disk():
-            cached = self._disk.cache / f"{sha256}.safetensors"
+            # A session may name the weights of a release without having them. The store must say so, or they would be kept twice.
+            cached = self._disk.cache / f"{sha256}.safetensors" if key.startswith(WEIGHTS) else self._disk.mirror / key
             if (file := self._disk.mirror / key).exists() or await asyncio.to_thread(
                 _is_intact, file := cached, sha256
             ):
