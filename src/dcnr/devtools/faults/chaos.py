@@ -7,14 +7,20 @@ from __future__ import annotations
 
 import os
 import secrets
+import shutil
+import tempfile
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.cli.gateway import has_packages
 from dcnr.cli.options import JsonOption
-from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, say
+from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, say, warn
 from dcnr.devtools.faults.chaos_plan import faults, parse_duration, parse_kinds, windows
 from dcnr.errors import DCNRError, Unavailable, UsageError
+from dcnr.installation import require_torch
 
 if TYPE_CHECKING:
     from dcnr.devtools.faults.chaos_report import Report
@@ -25,15 +31,20 @@ WINDOWS = 2
 
 def chaos(
     session: Annotated[
-        str, typer.Option(metavar="ID", help="The session to watch: its id, or the beginning of its id.")
-    ],
+        str | None, typer.Option(metavar="ID", help="The session to watch: its id, or the beginning of its id.")
+    ] = None,
     lasting: Annotated[
-        str,
+        str | None,
         typer.Option(
-            "--for", envvar="DCNR_CHAOS_FOR", metavar="DURATION", help="How long to inject faults: 90s, 5m, 1h."
+            "--for",
+            envvar="DCNR_CHAOS_FOR",
+            metavar="DURATION",
+            help="How long to inject faults, such as 90s or 1h. Default: 5m.",
         ),
-    ] = "5m",
-    kill_every: Annotated[str, typer.Option(metavar="DURATION", help="Average time between faults.")] = "20s",
+    ] = None,
+    kill_every: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Average time between faults. Default: 20s.")
+    ] = None,
     seed: Annotated[int | None, typer.Option(help="The same seed gives the same faults. Default: random.")] = None,
     kinds: Annotated[
         str | None,
@@ -44,6 +55,14 @@ def chaos(
             help="Any of kill, stop, restart, partition. Default: all that are possible; partition needs `dcnr up --cuttable`.",
         ),
     ] = None,
+    soak: Annotated[
+        bool,
+        typer.Option(
+            "--soak",
+            help="Instead of a session, test a temporary community with standbys while people use it. Needs nginx. "
+            "The defaults are then --for 2h --kill-every 50s.",
+        ),
+    ] = False,
     json: JsonOption = False,
 ) -> None:
     """Inject faults into a running network, and check a session.
@@ -61,8 +80,15 @@ def chaos(
     from dcnr.runtime.forks import FORK_SERVERS
     from dcnr.verification.session import recompute
 
+    lasting = ("2h" if soak else "5m") if lasting is None else lasting
+    kill_every = ("50s" if soak else "20s") if kill_every is None else kill_every
     for_s, every_s = parse_duration("--for", lasting), parse_duration("--kill-every", kill_every)
     seed = secrets.randbelow(1 << 32) if seed is None else seed
+    if soak and session is None and kinds is None:
+        _soak(for_s, every_s, seed, json)
+        return
+    if soak or session is None:
+        raise UsageError("give either --session ID, or --soak without --session and --faults")
     running = running_networks()
     if not running:
         raise Unavailable("`dcnr up` is not running on this machine; chaos only affects processes of that network")
@@ -97,6 +123,27 @@ def chaos(
                 except DCNRError as error:
                     report.problems.append(f"steps {recorded.base_step + 1} to {recorded.last_step}: {error}")
     show(report, {"session": run.id, "seed": seed, "plan": [fault.to_json() for fault in planned]}, json)
+
+
+def _soak(for_s: float, every_s: float, seed: int, json: bool) -> None:
+    from dcnr.devtools.faults import soak_report
+    from dcnr.devtools.faults.soak import Soak
+    from dcnr.devtools.faults.soak_community import SoakCommunity
+
+    require_torch("the soak test")
+    if (nginx := shutil.which("nginx") or shutil.which("/usr/sbin/nginx")) is None or not has_packages():
+        raise Unavailable(
+            "--soak needs the proxy nginx on the PATH (`apt install nginx`), and `pip install 'dcnr[http]'`"
+        )
+    folder = Path(tempfile.mkdtemp(prefix="dcnr-soak-"))
+    os.environ["XDG_STATE_HOME"] = str(folder)  # The user's own key stays out of this community.
+    warn(f"seed {seed}; the logs, the homes and soak.jsonl are in {folder}, which stays until you delete it")
+    with suppress(KeyboardInterrupt, SystemExit):  # An interrupted run has a report, too.
+        Soak(SoakCommunity(folder, nginx), seed, every_s).run(for_s)
+    report = {"seed": seed} | soak_report.summarize(folder / "soak.jsonl")
+    (print_json if json else soak_report.show)(report)
+    if not report["passed"]:
+        raise typer.Exit(EXIT_FAILURE)
 
 
 def show(report: Report, head: dict[str, Any], json: bool) -> None:
