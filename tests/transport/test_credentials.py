@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import numpy as np
 import pytest
 
+from dcnr.config import LIMITS
 from dcnr.errors import Refused, Unreachable
 from dcnr.ids import PeerId, Sha256
 from dcnr.membership.community import admit
@@ -141,6 +142,16 @@ async def test_members_and_programs_without_a_community_do_not_mix(tmp_path: Pat
         plain.dial(ann)
         await plain.events.count("down", 1)
         assert not ann.events.kinds("up")
+
+
+async def test_dialing_a_frozen_server_times_out() -> None:
+    """The system of a frozen process accepts connections, but no TLS handshake ends."""
+    security = Security(
+        signer=ANN, peer=peer_of(ANN.key), community=community(), limits=replace(LIMITS, dial_timeout_s=0.05)
+    )
+    with socket.create_server(("127.0.0.1", 0)) as frozen, pytest.raises(Unreachable, match="does not answer"):
+        async with asyncio.timeout(20):
+            await security.open_channel(f"127.0.0.1:{frozen.getsockname()[1]}", 1000)
 
 
 class Calls:

@@ -310,8 +310,10 @@ async def _certificate_at(target: str, http_proxy: str) -> bytes:
         der: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     finally:
         writer.close()
-        with contextlib.suppress(OSError):
-            await writer.wait_closed()
+    with contextlib.suppress(
+        OSError
+    ):  # After an unfinished handshake, as with a frozen server, this would never return.
+        await writer.wait_closed()
     if der is None:
         raise EOFError("the server has no certificate")
     return der
