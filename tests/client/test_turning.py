@@ -145,6 +145,18 @@ def test_a_client_that_knows_one_orchestrator_learns_the_others_before_it_ends()
     assert with_client({"a": a, "b": b}, followed, addresses="a") == ALL
 
 
+def test_a_local_client_of_a_standby_does_not_turn_to_the_store_for_which_it_has_no_credentials() -> None:
+    standby, store = owner([record(event) for event in ALL]), owner()
+    standby.answers |= {GetStatus: replace(status("store"), is_standby=True), ControlSession: Unreachable("it waits")}
+
+    async def follow_and_stop(client: AsyncClient) -> None:
+        await followed(client)
+        await AsyncRun(client, SessionId("s")).stop()
+
+    with pytest.raises(Unreachable, match="it waits"):
+        with_client({"standby": standby, "store": store}, follow_and_stop, addresses="standby")
+
+
 def test_the_next_is_asked_where_the_first_does_not_answer() -> None:
     a, b = dead(), owner([record(event) for event in ALL])
     assert with_client({"a": a, "b": b}, followed) == ALL

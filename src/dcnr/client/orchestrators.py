@@ -128,9 +128,10 @@ class OrchestratorPool:
                 status = await self._calls.call(GetStatus())
             if isinstance(status, Status):
                 self._asked_for_others = True
-                # A command on the orchestrator's machine has no credentials for a standby.
+                # A local client has no credentials to go from the store's orchestrator to a standby, or the other way.
                 standbys = [each for one in status.standbys for each in one.direct] if self._toolkit.community else []
-                self._addresses = list(dict.fromkeys((*self._addresses, *status.others, *standbys)))
+                others = status.others if self._toolkit.community or not status.is_standby else ()
+                self._addresses = list(dict.fromkeys((*self._addresses, *others, *standbys)))
 
     async def _stream_with_keepalive(self, message: Message) -> AsyncGenerator[Message]:
         """Streams replies with keepalive pings, because a hung process or a sleeping machine does not close its connections. Raises
