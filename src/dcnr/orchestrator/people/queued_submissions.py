@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
@@ -90,7 +90,7 @@ class QueuedSubmissions(StoredSubmissions):
             raise StoreUnavailable("the submission is withdrawn, but the standby does not delete its text: try again")
         return {"withdrawn": len(chosen), "waiting": True}
 
-    async def _by_author(self, person: str) -> Mapping[str, Submission]:
+    async def _by_author(self, person: str) -> dict[str, Submission]:
         waiting, retracted, state = await self._queue()
         stored = {id: one for id, one in state.by_author.get(person, {}).items() if id not in retracted}
         numbered = enumerate((one for one in waiting if one.author == person), len(state.all) + 1)

@@ -144,7 +144,7 @@ class StoredSubmissions:
 
     # --- listing and reviewing ------------------------------------------------------------------------------
 
-    async def _by_author(self, person: str) -> Mapping[str, Submission]:
+    async def _by_author(self, person: str) -> dict[str, Submission]:
         return (await self.fresh()).by_author.get(person, {})
 
     async def own(self, person: str, before: int) -> dict[str, Any]:

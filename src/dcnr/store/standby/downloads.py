@@ -111,7 +111,7 @@ def _own_disk() -> Iterator[None]:
 
 def _is_intact(path: Path, sha256: str) -> bool:
     with suppress(OSError), open_file(path) as file:
-        return hashlib.file_digest(file, "sha256").hexdigest() == sha256  # type: ignore[arg-type]
+        return hashlib.file_digest(file, "sha256").hexdigest() == sha256
     return False
 
 
