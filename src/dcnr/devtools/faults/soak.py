@@ -122,11 +122,11 @@ class Soak:
 
 
 def _settle(work: Callable[[], object]) -> None:
-    """Repeats ``work`` until it succeeds, for three minutes at most. Raises the last error."""
-    deadline = time.monotonic() + 180
+    """Repeats ``work`` until it succeeds, for five minutes at most. Raises the last error."""
+    deadline = time.monotonic() + 300
     while time.monotonic() < deadline:
         with suppress(Unavailable, OSError):
             work()
             return
-        threading.Event().wait(2)
+        threading.Event().wait(6)  # Faster recounts would exceed the rate limit of a person.
     work()

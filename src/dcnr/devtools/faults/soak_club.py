@@ -33,7 +33,7 @@ class Club:
             text = (reply := http.getresponse()).read().decode()
         last = text.removesuffix("data: [DONE]\n\n").rpartition("data: ")[2]
         if reply.status != 200 or "error" in json.loads(last):
-            raise Unavailable(f"{path}: {reply.status} {last[:300].strip()}")
+            raise Unavailable(f"{path}: {reply.status} {' '.join(last.split())[:300]}")
         return json.loads(last)
 
     def chat(self, number: int, at: str = "") -> None:
