@@ -89,9 +89,7 @@ class ReplicaNeeds:
 def room_on(node: Node, effects: Effects, serving: str) -> int:
     """The memory that a PNode has for the replica ``serving``. The store's orchestrator also gets that of replicas for standbys alone."""
     others = (state for state in node.servings if state.preemptible and state.serving != serving)
-    return effects.nodes.free_bytes(node, None) + (
-        0 if effects.is_standby else sum(one.reserved_bytes for one in others)
-    )
+    return effects.nodes.free_bytes(node, None) + sum(one.reserved_bytes for one in others if not effects.is_standby)
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:

@@ -1,0 +1,203 @@
+"""How a standby copies a store through calls: traffic, order, resumption and limits."""
+
+import random
+
+import pytest
+
+from dcnr.dataservice.pacer import Pacer
+from dcnr.errors import StoreUnavailable, Unreachable
+from dcnr.model.graph import json_bytes
+from dcnr.protocol import messages as m
+from dcnr.session import release, standby
+from dcnr.store.mirror import layout, markers
+from dcnr.store.mirror.checking import check
+from dcnr.store.mirror.copying import Copier
+from dcnr.store.standby import history
+from dcnr.store.standby.downloads import Disk, Downloads
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.replication import CurrentCopier
+from dcnr.store.standby.served import ServedMirror
+from dcnr.store.standby.source import Source
+from dcnr.store.standby.takeover import prepare
+from dcnr.transport.grpc.codec import to_proto
+from tests.store.mirror.stores import Session, add_dataset, add_release, pair, path, sha256
+
+pytestmark = pytest.mark.portable
+WEIGHTS = random.Random(0).randbytes(600_000)
+
+
+class Wire:
+    """The calls from a standby to a store, which are counted, and fail after ``left_bytes``."""
+
+    def __init__(self, store, mirror, folder, **disk):
+        self.mirror, self.source, self.calls, self.bytes, self.left_bytes = mirror, Source(store, "id"), 0, 0, 1e12
+        self.disk = Disk(mirror=mirror.root, partial=folder / "partial", cache=folder / "cache", **disk)
+
+    async def call(self, message):
+        if self.bytes >= self.left_bytes:
+            raise Unreachable("the connection broke")
+        reply = await self.source.answer(message)
+        self.calls, self.bytes = self.calls + 1, self.bytes + to_proto(reply).ByteSize()
+        return reply
+
+    def remote(self, pacer=None):
+        return RemoteStore(self.call, "id", self.mirror, pacer or Pacer())
+
+    async def copy(self, pacer=None, lane="work"):
+        """One round of a newly started standby. Returns its problems."""
+        copier = Copier(Downloads(self.remote(pacer), self.disk, lane), self.mirror, layout.LASTING, lambda *_: None)
+        return await copier.round(await copier.listed())
+
+
+async def add(store, number, name, weights, *, promote):
+    """Adds a release by log entry ``number``, and returns its id."""
+    stored = {"v": release.WeightsObject(sha256=sha256(weights), size_bytes=len(weights))}
+    made = release.Release(name=name, network=sha256(b"{}"), network_name="m", weights=stored)
+    await store.create(release.weights_key(sha256(weights)), weights)
+    await store.create(release.description_key(made.id), made.to_bytes())
+    await store.create(release.entry_key(number), json_bytes({"do": "add", "release": made.id, "unix_s": 0}))
+    if promote:
+        await store.create(
+            release.entry_key(number + 1), json_bytes({"do": "promote", "release": made.id, "model": "m"})
+        )
+    return made.id
+
+
+async def test_a_store_is_copied_whole_and_counts_towards_the_rate_limit(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await add_dataset(store, "d", b"rows")
+    await add_release(store, WEIGHTS)
+    session = await Session(store).begin()
+    await session.commit(1, 2, 3)
+    assert await Wire(store, mirror, tmp_path).copy(pacer := Pacer()) == []
+    assert await check(mirror, None) == []
+    assert await session.steps_in(mirror) == [2, 3]
+    assert await mirror.get(release.weights_key(sha256(WEIGHTS))) == WEIGHTS
+    assert pacer.total_bytes > len(WEIGHTS)
+    assert not list((tmp_path / "partial" / "work").iterdir())
+
+
+async def test_the_traffic_of_a_listing_depends_on_its_changes_also_after_a_restart(tmp_path):
+    store, mirror = await pair(tmp_path)
+    keys = [f"people/texts/{sha256(b'%d' % number)}.json" for number in range(3000)]
+    for each, own in ((store, keys[1:]), (mirror, keys[:-1])):
+        path(each, keys[0]).parent.mkdir(parents=True)
+        for key in own:
+            path(each, key).touch()
+    wire = Wire(store, mirror, tmp_path)
+    remote = wire.remote()
+    assert await remote.list("people/") == sorted(keys[1:])
+    assert wire.bytes < sum(map(len, keys)) / 8
+    wire.bytes = 0
+    assert await remote.list("people/") == sorted(keys[1:])
+    assert wire.bytes < 20
+
+
+async def test_small_objects_arrive_many_in_a_call(tmp_path):
+    store, mirror = await pair(tmp_path)
+    for text in (b'{"n": %d}' % number for number in range(100)):
+        await store.put_hint(f"people/texts/{sha256(text)}.json", text)
+    wire = Wire(store, mirror, tmp_path)
+    assert await wire.copy() == []
+    assert await mirror.list("people/") == await store.list("people/")
+    assert wire.calls < 20
+
+
+async def test_an_interrupted_object_resumes_after_a_restart_and_its_entry_waits(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await add_release(store, WEIGHTS)
+    wire = Wire(store, mirror, tmp_path)
+    wire.left_bytes = len(WEIGHTS) / 3
+    with pytest.raises(Unreachable):
+        await wire.copy()
+    assert await mirror.list("releases/") == []
+    wire.left_bytes = 1e12
+    assert await wire.copy() == []
+    assert await check(mirror, None) == []
+    assert len(WEIGHTS) < wire.bytes < 1.1 * len(WEIGHTS)
+
+
+async def test_a_damaged_partial_download_is_fetched_again(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await add_release(store, WEIGHTS)
+    wire = Wire(store, mirror, tmp_path)
+    (tmp_path / "partial" / "work").mkdir(parents=True)
+    (tmp_path / "partial" / "work" / f"{sha256(WEIGHTS)}.safetensors").write_bytes(b"torn")
+    await wire.copy()
+    assert await wire.copy() == []
+    assert await check(mirror, None) == []
+
+
+@pytest.mark.parametrize(("cached", "fetched"), [(WEIGHTS, False), (WEIGHTS[::-1], True)], ids=["intact", "damaged"])
+async def test_weights_in_the_cache_of_a_pnode_are_not_fetched(tmp_path, cached, fetched):
+    store, mirror = await pair(tmp_path)
+    await add_release(store, WEIGHTS)
+    (tmp_path / "cache").mkdir()
+    (tmp_path / "cache" / f"{sha256(WEIGHTS)}.safetensors").write_bytes(cached)
+    wire = Wire(store, mirror, tmp_path)
+    assert await wire.copy() == []
+    assert await mirror.get(release.weights_key(sha256(WEIGHTS))) == WEIGHTS
+    assert (wire.bytes > 5000) == fetched
+
+
+async def test_current_is_served_before_the_releases_that_exceed_the_disk_limit(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await add_release(store, WEIGHTS)
+    current = await add(store, 2, "small", b"small weights", promote=True)
+    wire, served = Wire(store, mirror, tmp_path, limit_bytes=len(WEIGHTS)), ServedMirror(mirror)
+    copier = CurrentCopier(Downloads(wire.remote(), wire.disk, "current"), mirror, served)
+    assert await copier.round(await copier.listed()) == []
+    (problem,) = await wire.copy()
+    assert "raise its --disk" in problem
+    assert await mirror.list("releases/log/") == [], "the first entry names the release that does not fit"
+    assert wire.bytes < 40_000
+    await (restarted := ServedMirror(mirror)).open()
+    releases = release.Releases()
+    for number in (1, 2, 3):
+        releases.take(await restarted.get(release.entry_key(number)))
+    assert releases.current == current
+    assert await restarted.get(release.weights_key(sha256(b"small weights"))) == b"small weights"
+    await prepare(mirror, ())
+    assert await mirror.list("releases/log/") == await store.list("releases/log/"), "a takeover keeps `current`"
+
+
+async def test_the_state_machine_of_a_standby_writes_only_its_own_objects(tmp_path):
+    store, mirror = await pair(tmp_path)
+    served = ServedMirror(mirror)
+    await served.create(standby.queue_key(standby.SUBMIT, "id"), b"{}")
+    for key in ("people/submissions/00000000000000000001", markers.BEGUN):
+        for write in (served.create(key, b"{}"), served.put_hint(key, b"{}"), served.delete(key)):
+            with pytest.raises(StoreUnavailable, match="this is a standby"):
+                await write
+    with pytest.raises(StoreUnavailable, match="another store"):
+        await Source(store, "id").answer(m.ListStore(store="other", prefix="", digest=b""))
+
+
+async def test_only_a_store_with_the_whole_history_is_followed(tmp_path):
+    store, mirror = await pair(tmp_path)
+    key = "people/directory/00000000000000000001"
+    await mirror.create(key, b'{"do": "remove"}')
+    assert "restore from a backup" in await history.lacking(store, ("s",), mirror, ("s",))
+    await store.create(key, b'{"do": "add"}')
+    assert "restore from a backup" in await history.lacking(store, ("s",), mirror, ("s",))
+    await store.put_hint(key, b'{"do": "remove"}')
+    assert await history.lacking(store, ("s",), mirror, ("s",)) == ""
+    assert await history.lacking(store, ("empty",), mirror, ("s",)) == "is not the one that this standby has copied"
+    replaced = [
+        history.has_replaced(stores, ("s", "a")) for stores in (("s", "a", "c"), ("s", "b"), ("s",), ("empty",))
+    ]
+    assert replaced == [True, True, False, False]
+
+
+async def test_a_mirror_of_a_replaced_store_keeps_only_its_queue_and_weights(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await add_release(store, WEIGHTS)
+    await Session(store).begin()
+    await Wire(store, mirror, tmp_path).copy()
+    await mirror.create(queued := standby.queue_key(standby.SUBMIT, "id"), b"{}")
+    before = await mirror.list("")
+    assert await history.open_mirror(mirror) is not None
+    assert await mirror.list("") == before
+    await history.disown(mirror)
+    assert await history.open_mirror(mirror) is None
+    assert await mirror.list("") == [release.weights_key(sha256(WEIGHTS)), queued, "store.json"]
