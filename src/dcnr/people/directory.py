@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import unicodedata
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
@@ -137,6 +138,14 @@ class Directory(LogState):
 
     def announce(self, url: str, public: bool) -> Entry | None:
         return None if self._urls.get(public) == url else {"do": "gateway", "url": url, "public": public}
+
+    def rows(self) -> Iterator[Entry]:
+        yield from ({"do": "gateway", "url": url, "public": public} for public, url in self._urls.items())
+        for one in (self.owner, *self.removed.values(), *self.people.values()):
+            added = {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
+            changes = [{"do": "consent", "named": one.named}, *({"do": "tie", "invite": id} for id in one.invites)]
+            entries = [added] * (one is not self.owner) + changes + [{"do": "remove"}] * (one.id in self.removed)
+            yield from (entry | {"person": one.id} for entry in entries)
 
     def _apply(self, entry: Entry) -> None:
         person = self.get(entry.get("person", ""))

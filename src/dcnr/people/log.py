@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, ClassVar
 
 PREFIX = "people/"
 TEXTS = f"{PREFIX}texts/"
 TOMBSTONES = f"{PREFIX}withdrawn/"
+SNAPSHOTS = "snapshots/"
+SNAPSHOT_FORMAT = 1
+"""Changes with the fields of a state and with the effect of any entry, because a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]
 """A log entry: a JSON object whose field ``do`` names the change."""
@@ -36,11 +40,21 @@ class LogState(ABC):
     def key(cls, number: int) -> str:
         return f"{PREFIX}{cls.folder}/{number:020d}"
 
-    def take(self, data: bytes) -> None:
-        """Applies the next log entry. One that is damaged, or that a later version wrote, is skipped."""
+    def take(self, data: bytes) -> bool:
+        """Applies the next log entry. One that a later version wrote is skipped, and so is a damaged one, for which it returns ``False``."""
         self.position += 1
         with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
             self._apply(json.loads(data))
+            return True
+        return False
+
+    @abstractmethod
+    def rows(self) -> Iterator[Any]:
+        """Yields the JSON values from which :meth:`restore` rebuilds this state, except its position."""
+
+    def restore(self, row: Any) -> None:
+        """Applies the next row of a snapshot. By default, the rows are log entries."""
+        self._apply(row)
 
     @abstractmethod
     def _apply(self, entry: Entry) -> None: ...

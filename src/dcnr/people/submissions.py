@@ -6,6 +6,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.examples import RatedExample
@@ -190,7 +191,32 @@ class Submissions(LogState):
             "questions": list(questions),
         }
 
-    # --- entries --------------------------------------------------------------------------------------------
+    # --- snapshots and entries ------------------------------------------------------------------------------
+
+    def rows(self) -> Iterator[tuple[str, Any]]:
+        for name, objects in (("all", self.all), ("versions", self.versions)):
+            yield from ((name, [getattr(one, slot) for slot in one.__slots__]) for one in objects)
+        yield from (("held_out", one.id) for one in self.held_out)
+        yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
+        yield "withdrawn", sorted(self.withdrawn, key=str)
+        for name in ("queued", "counts", "approvals", "held_out_questions", "_charter", "_changed_at", "_barred"):
+            yield name, getattr(self, name)
+
+    def restore(self, row: Any) -> None:
+        name, value = row
+        match name:
+            case "all":
+                self.all.append(one := Submission(**dict(zip(Submission.__slots__, value, strict=True))))
+                self.by_id[one.id] = one
+                self.by_author.setdefault(one.author, {}).update({} if one.status == WITHDRAWN else {one.id: one})
+            case "versions":
+                self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
+            case "held_out":
+                self.held_out.append(self.by_id[value])
+            case "datasets":
+                self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
+            case _:
+                setattr(self, name, type(getattr(self, name))(value))
 
     def _apply(self, entry: Entry) -> None:
         self.queued.update(entry.get("queued", ()))

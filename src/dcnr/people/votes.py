@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
@@ -217,11 +217,18 @@ class Votes(LogState):
             raise UsageError(f"expected a ballot that picks a, b or tie, found {ballot.pick[:20]!r}")
         if obstacle := vote.obstacle(ballot.person, ballot.question):
             raise Refused(obstacle)
-        fields = {name: getattr(ballot, name) for name in ("id", "person", "question", "pick", "candidate")}
-        return {"do": "ballot", "vote": vote.number, "ballot": fields}
+        return {"do": "ballot", "vote": vote.number, "ballot": asdict(ballot)}
 
     def close(self) -> Entry | None:
         return None if self.running is None else {"do": "close", "vote": self.running.number}
+
+    def rows(self) -> Iterator[Entry]:
+        for vote in self.all:
+            rules = {name: getattr(vote, name) for name in ("candidate", "weights", "current", "quota", "alpha")}
+            yield {"do": "open", "electorate": sorted(vote.electorate, key=str), "unix_s": vote.opened_unix_s} | rules
+            yield from ({"do": "ballot", "vote": vote.number, "ballot": asdict(one)} for one in vote.ballots.values())
+            if vote.outcome == CLOSED:
+                yield {"do": "close", "vote": vote.number}
 
     def _apply(self, entry: Entry) -> None:
         match entry["do"]:

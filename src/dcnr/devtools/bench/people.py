@@ -1,4 +1,4 @@
-"""``dcnr bench people``: the time of a review and of freezing a dataset with 10,000 and with 100,000 submissions.
+"""``dcnr bench people``: the time of a start, of a review and of freezing a dataset with 10,000 and with 100,000 submissions.
 
 Each size has a real orchestrator on a store in a folder, and the two alternate. All submissions but the newest are approved, each with a
 log entry of its own for the submission and for its review. Freezing uses the tokenizer and the chat template of SmolLM2-135M-Instruct.
@@ -26,6 +26,7 @@ from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
 from dcnr.roles.client import TOOLKIT, connect, connect_async
 from dcnr.roles.pretrained import pretrained
+from dcnr.runtime.supervisor import LocalNetwork
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIZES = (10_000, 100_000)
@@ -57,10 +58,12 @@ def fill(store: Path, count: int, pending: int) -> None:
             append(state.review("reviewer", id, True))
 
 
-async def _replay(address: str) -> float:
-    """Returns the time that a new orchestrator needs for its first answer about submissions."""
+async def _restart(network: LocalNetwork) -> float:
+    """Kills the orchestrator, and returns the time from the start of a new process to its first answer about submissions."""
+    network.kill_orchestrator()
     begun = time.monotonic()
-    async with connect_async(address) as client:
+    network.start_orchestrator()
+    async with connect_async(network.address) as client:
         while True:
             with suppress(Unavailable):
                 await client.document(m.ReviewSubmission(key=""))
@@ -99,13 +102,15 @@ def measure(rounds: int) -> Iterator[Figure]:
             with connect(network.address) as client:
                 client.add_release(pretrained(MODEL), "base")
             fill(network.home / "store", size, rounds * REVIEWS + 1)
-        replays = [asyncio.run(_replay(network.address)) for network in networks]
+        replays = [asyncio.run(_restart(network)) for network in networks]
         results = [[asyncio.run(_round(network.address)) for network in networks] for _ in range(rounds)]
         memory = [peak_bytes(network.orchestrators[0].pid) / 2**20 for network in networks]
+        starts = [asyncio.run(_restart(network)) for network in networks]
     against = f"{SIZES[0]:,} submissions"
     for name in ("review", "freezing"):
         seconds = [[one[name] for one in pair] for pair in results]
         value = median(large / small for small, large in seconds)
         yield figure(f"time of {name} with {SIZES[1]:,} submissions", value, "ratio", against, seconds, at_most=GOAL)
     yield figure("replay of the log after a start", replays[1], "s", None, replays)
+    yield figure("first review after a start with a snapshot", starts[1], "s", None, starts, at_most=5.0)
     yield figure("peak memory of the orchestrator", memory[1], "MiB", None, memory)

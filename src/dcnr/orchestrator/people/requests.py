@@ -6,11 +6,11 @@ import json
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import groupby
+from itertools import cycle, groupby
 from operator import itemgetter
 from typing import Any
 
-from dcnr.errors import UnknownName, UsageError
+from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
@@ -50,6 +50,13 @@ class People:
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
+
+    async def follow(self) -> None:
+        """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
+        for log in cycle((self._directory, self._votes, self._submissions.log)):
+            with suppress(Unavailable):
+                await log.fresh()
+            await self._effects.pause(self._effects.limits.mirror_interval_s)
 
     async def answer(self, message: m.Message) -> m.Message:
         """Answers a request. Raises :class:`~dcnr.errors.DCNRError` to refuse it."""

@@ -1,17 +1,26 @@
-"""Keeps a state machine of :mod:`dcnr.people` in step with its log in the store, and appends its decisions."""
+"""Keeps a state machine of :mod:`dcnr.people` in step with its log in the store, and appends its decisions.
+
+A snapshot is a cache of a replay. Its first line has format, position and witnesses, and the others have the state's rows.
+*Witnesses* are the hashes of the newest and of the damaged entries. The log has others if it was replaced, cut short or repaired since.
+"""
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import islice
 from typing import Generic, TypeVar
 
 from dcnr.errors import Unavailable
 from dcnr.flow import Asked, Flow
+from dcnr.ids import sha256_of
+from dcnr.machine import StoreCreate, StoreCreated, StoreDelete
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
-from dcnr.people.log import Entry, LogState
+from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
 
 S = TypeVar("S", bound=LogState)
 T = TypeVar("T")
@@ -20,6 +29,10 @@ _WAITING_MOST = 256
 """Most requests that wait for one log. At 100 ms per append to an S3 store, the last one just meets its deadline."""
 _UNLOCKED_READS = 8
 """New entries that a request reads by itself. Beyond them, one request replays the log for all."""
+_SNAPSHOT_ENTRIES = 1000
+"""Entries between two snapshots, which a start replays at most: half a second."""
+_LINE_ROWS, _LINE_PAUSE_S = 2000, 0.001
+"""Rows in one line of a snapshot, some 10 ms of work, and the pause in which other events are handled before the next."""
 
 
 async def concurrently(effects: Effects, work: Callable[[str], Flow[T]], keys: Sequence[str]) -> list[T]:
@@ -41,16 +54,22 @@ class StoredLog(Generic[S]):
     def __init__(self, effects: Effects, state: S) -> None:
         self.state = state
         self._effects = effects
-        self._log = SharedLog(effects, state.key, state.take)
+        self._log = SharedLog(effects, state.key, self._take)
         self._locked = False
         """Whether a request is appending or replaying. Others wait, because they would only lose races against it."""
         self._waiting: deque[Callable[[None], None]] = deque()
+        self._prefix, self._snapshot_at = f"{SNAPSHOTS}{state.folder}/", 0
+        self._newest: deque[tuple[int, str]] = deque(maxlen=effects.limits.log_reads)
+        self._damaged: list[tuple[int, str]] = []
+        self._saving = self._encoding = False
 
     async def fresh(self) -> S:
         """Returns the state after all entries that the store has. Only a long replay waits for an append, which a full store stalls."""
         for _ in range(_UNLOCKED_READS):
             if (data := await self._effects.read(self.state.key(number := self._log.known + 1))) is None:
                 return self.state
+            if self._encoding:
+                break
             self._log.apply(number, data)
         return await self.commit(lambda state: None)
 
@@ -62,10 +81,13 @@ class StoredLog(Generic[S]):
             while (entry := decide(self.state)) is not None and not await self._log.append(json_bytes(entry)):
                 await self._catch_up()
         finally:
-            self._locked = bool(self._waiting)
-            if self._waiting:
-                self._waiting.popleft()(None)
+            self._unlock()
         return self.state
+
+    def _unlock(self) -> None:
+        self._locked = bool(self._waiting)
+        if self._waiting:
+            self._waiting.popleft()(None)
 
     async def _lock(self) -> None:
         if len(self._waiting) >= _WAITING_MOST:
@@ -78,6 +100,8 @@ class StoredLog(Generic[S]):
         """Applies the new entries. The more there were, the further it reads ahead."""
         ahead = 1
         while True:
+            if ahead == _UNLOCKED_READS and self._log.known < _SNAPSHOT_ENTRIES:
+                await self._load()
             numbers = range(self._log.known + 1, self._log.known + 1 + ahead)
             entries = await concurrently(self._effects, self._effects.read, [self.state.key(n) for n in numbers])
             for number, data in zip(numbers, entries, strict=True):
@@ -85,3 +109,55 @@ class StoredLog(Generic[S]):
                     return
                 self._log.apply(number, data)
             ahead = min(2 * ahead, 8 * self._effects.limits.log_reads)
+
+    def _take(self, data: bytes) -> None:
+        self._newest.append((self._log.known, sha256_of(data)))
+        if not self.state.take(data):
+            self._damaged.append(self._newest[-1])
+        if self._log.known >= self._snapshot_at + _SNAPSHOT_ENTRIES and not self._saving:
+            self._saving = True
+            self._effects.flows.start(self._save())
+
+    async def _save(self) -> None:
+        """Writes a snapshot in one attempt. It replaces those listed before it began, so two writers never delete each other's."""
+        effects, state = self._effects, self.state
+        older = await effects.listed(self._prefix)
+        with suppress(Unavailable):
+            await self._lock()
+            self._encoding, self._snapshot_at, rows = True, state.position, state.rows()
+            lines = [json_bytes([SNAPSHOT_FORMAT, state.position, list(self._newest), self._damaged])]
+            while some := list(islice(rows, _LINE_ROWS)):
+                lines.append(
+                    json.dumps(some, separators=(",", ":")).encode()
+                )  # The order of keys is part of the state.
+                await effects.pause(_LINE_PAUSE_S)
+            self._encoding = False
+            self._unlock()
+            data = b"\n".join(lines)
+            key = f"{self._prefix}{self._snapshot_at:020d}-{effects.draw_key()[:8]}-{sha256_of(data)}.jsonl"
+            if isinstance(await effects.asked(lambda id: StoreCreate(id=id, key=key, data=data)), StoreCreated):
+                effects.out.append(StoreDelete(keys=older))
+        self._saving = False
+
+    async def _load(self) -> None:
+        """Skips to the newest snapshot that is whole, has this version's format, and whose witnesses the log has."""
+        for key in reversed(await self._effects.listed(self._prefix)):
+            body = await self._effects.read(key) or b""
+            if not key.endswith(f"-{sha256_of(body)}.jsonl") or not body.startswith(b"[%d," % SNAPSHOT_FORMAT):
+                continue
+            lines, state = map(json.loads, body.splitlines()), type(self.state)()
+            _, state.position, newest, damaged = next(lines)
+            witnesses = {state.key(number): sha256 for number, sha256 in (*newest, *damaged)}
+            entries = await concurrently(self._effects, self._effects.read, list(witnesses))
+            if [None if data is None else sha256_of(data) for data in entries] != list(witnesses.values()):
+                continue
+            for rows in lines:
+                for row in rows:
+                    state.restore(row)
+                await self._effects.pause(_LINE_PAUSE_S)
+            if state.position > self._log.known:
+                vars(self.state).update(vars(state))  # Requests may hold the state.
+                self._log.known = self._snapshot_at = state.position
+                self._newest.extend(newest)
+                self._damaged = damaged
+            return

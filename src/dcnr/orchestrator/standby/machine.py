@@ -100,6 +100,7 @@ class StandbyMachine(OrchestratorMachine):
         self._sessions.reading -= 1
         self._admissions.begin()
         self._operators.begin()
+        self._effects.flows.start(self._clients.people.follow())
         self._effects.flows.start(self._keep_distrusting())
 
     async def _keep_distrusting(self) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
+from dcnr.people.log import SNAPSHOTS
 from dcnr.runtime.ports import Store
 from dcnr.session import release
 from dcnr.session.lineage import IDENTITY_KEY
@@ -122,11 +123,11 @@ class Copier:
     # --- objects --------------------------------------------------------------------------------------------
 
     async def _try(self, key: str) -> None:
-        """Copy an object to the mirror. A failure is recorded as a problem unless the store has deleted the object meanwhile."""
+        """Copy an object to the mirror. A failure is recorded as a problem unless it is a snapshot, or the store has deleted it meanwhile."""
         try:
             await self._copy(key)
         except Damaged as error:
-            if await objects.exists(self._store, key):
+            if not key.startswith(SNAPSHOTS) and await objects.exists(self._store, key):
                 self._problems.append(str(error))
 
     async def _copy(self, key: str) -> None:
@@ -294,6 +295,7 @@ class Copier:
             await self._delete([key for key in parts if not key.endswith(".json")])  # Tokenizers and models stay.
         records = self.mirrored.intersection(map(release.training_key, self._releases.deleted)) - keys
         await self._delete(records)  # One that the store still has may be of a release that is being added again.
+        await self._delete([key for key in self.mirrored - keys if key.startswith(SNAPSHOTS)])  # They are only caches.
         series: dict[str, list[str]] = {}
         for key in sorted(key for key in self.mirrored if key.startswith(layout.SERIES)):
             series.setdefault(key.rpartition("/")[0], []).append(key)

@@ -29,7 +29,7 @@ LARGE = (".safetensors", ".bin")
 _HASHED = re.compile(
     r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/texts|releases/(?:weights|descriptions))/([0-9a-f]{64})\.\w+"
     r"|datasets/([0-9a-f]{64})/manifest\.json|networks/([0-9a-f]{64})/definition\.json"
-    r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+"
+    r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+|snapshots/.*-([0-9a-f]{64})\.\w+"
 )
 _PARTS = re.compile(
     r"community/intervals/|datasets/deleted/|datasets/shards/.*\.bin|releases/(weights|descriptions)/|sessions/"

@@ -55,7 +55,7 @@ class Mirror:
     """Largest share of its time that the replication spends listing the store's keys. Slow listings lengthen its pauses."""
 
     def __post_init__(self) -> None:
-        self._work = Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
+        self._work = Lane(prefixes=(*layout.WORK, layout.EVIDENCE, people.SNAPSHOTS))
         self._lanes = {
             "community": Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,)),
             "work": self._work,

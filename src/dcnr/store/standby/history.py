@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dcnr.model.graph import json_bytes
+from dcnr.people.log import SNAPSHOTS
 from dcnr.runtime.ports import Store
 from dcnr.session import release, standby
 from dcnr.store.mirror import layout, markers
@@ -45,7 +46,7 @@ async def open_mirror(mirror: Store) -> markers.PrimaryStore | None:
     """Returns the store that the mirror copies. If there is none, deletes what a former one has left, except the queue and large objects:
     its successor numbers its log entries anew."""
     if (source := await markers.source_of(mirror)) is None:
-        for key in sorted(await listed(mirror, (*layout.LASTING, standby.RELEASE_LOG, markers.COPIED))):
+        for key in sorted(await listed(mirror, (*layout.LASTING, SNAPSHOTS, standby.RELEASE_LOG, markers.COPIED))):
             if not key.startswith(_REUSED):
                 await mirror.delete(key)
     return source

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from dcnr.runtime.ports import Store
 from dcnr.session import release
+from dcnr.store.mirror import layout
 from dcnr.store.mirror.copying import Copier, Damaged
 from dcnr.store.mirror.mirror import Lane, Mirror
 from dcnr.store.mirror.objects import read
@@ -49,6 +50,7 @@ class Replication(Mirror):
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        self._work.prefixes = (*layout.WORK, layout.EVIDENCE)  # A standby writes its own snapshots, to save the uplink.
         self._lanes["current"] = Lane(prefixes=())
         self._urgent = {lane: name for name, lane in self._lanes.items() if lane is not self._work}
         """The lanes that serving needs, with their names."""

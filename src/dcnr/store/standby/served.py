@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from dcnr.errors import StoreUnavailable
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
+from dcnr.people.log import SNAPSHOTS
 from dcnr.runtime.ports import Store
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.session import release, standby
@@ -61,6 +62,6 @@ class ServedMirror(SharedStore):
 
 
 def _own(key: str) -> str:
-    if not key.startswith(standby.PREFIX):
+    if not key.startswith((standby.PREFIX, SNAPSHOTS)):
         raise StoreUnavailable(f"this is a standby, which does not write {key}: the community's store is needed")
     return key

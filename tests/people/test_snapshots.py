@@ -1,0 +1,125 @@
+"""A state that is restored from its rows equals the replay of its log."""
+
+import hashlib
+import inspect
+import json
+import random
+from contextlib import suppress
+from dataclasses import MISSING, fields, is_dataclass
+
+import pytest
+
+from dcnr.errors import DCNRError
+from dcnr.model.graph import json_bytes
+from dcnr.people.directory import Directory, Person, key_sha256
+from dcnr.people.log import SNAPSHOT_FORMAT
+from dcnr.people.submissions import Submission, Submissions, Version
+from dcnr.people.votes import Ballot, Vote, Votes
+from tests.people.test_votes import release
+
+NAMES = ("zoe", "ada", "bo", "cy")
+CACHES = {"_cursors"}
+
+
+def about_people(state, rng):
+    name, key = rng.choice(NAMES), key_sha256(str(rng.random()))
+    return rng.choice(
+        [
+            lambda: state.add(name, key, rng.random()),
+            lambda: state.renew(name, key),
+            lambda: state.remove(state.find(name).id),
+            lambda: state.tie(name, key),
+            lambda: state.consent(state.by_name(name) or state.owner, rng.random() < 0.5),
+            lambda: state.announce(key, rng.random() < 0.5),
+        ]
+    )()
+
+
+def about_submissions(state, rng):
+    name, id, other = rng.choice(NAMES), *(str(rng.randrange(40)) for _ in range(2))
+    version = state.next_version(state.position)
+    return rng.choice(
+        [
+            lambda: state.require(rng.randrange(4), state.position),
+            lambda: state.submit(name, {id: True, other: False}, rng.random()),
+            lambda: state.deliver(name, {f"queued-{id}": (other, True)}, rng.random()),
+            lambda: state.retract(name, f"queued-{id}"),
+            *[lambda: state.review(name, id, rng.random() < 0.7)] * 6,
+            lambda: state.withdraw([id]),
+            lambda: state.freeze(id, version, state.position, [], []),
+            lambda: state.freeze(id, len(state.versions) + 1, state.position, [*state.by_id][::-2], [other]),
+        ]
+    )()
+
+
+def about_votes(state, rng):
+    if state.running is None:
+        return state.open(release(str(state.position)), release("old"), NAMES[:3], 6, rng.random())
+    pick = rng.choices(["a", "b", "tie"], [12, 1, 1])[0]
+    ballot = Ballot(
+        id=str(rng.random()), person=rng.choice(NAMES), question=str(rng.random()), pick=pick, candidate="a"
+    )
+    return state.close() if rng.random() < 0.04 else state.cast(0, ballot)
+
+
+def shape(value, seen):
+    """All that a state's behavior can depend on: values, their order, and which objects are the same. ``seen`` gets these objects."""
+    if is_dataclass(value):
+        if id(value) in seen:
+            return list(seen).index(id(value))
+        seen[id(value)] = value
+        return type(value), [shape(getattr(value, field.name), seen) for field in fields(value)]
+    if isinstance(value, dict):
+        return [(key, shape(one, seen)) for key, one in value.items() if key not in CACHES]
+    if isinstance(value, list | tuple):
+        return type(value), [shape(one, seen) for one in value]
+    return type(value), value
+
+
+def restored(state):
+    copy = type(state)()
+    copy.position = state.position
+    for row in json.loads(json.dumps(list(state.rows()))):
+        copy.restore(row)
+    return copy
+
+
+@pytest.mark.parametrize(
+    ("kind", "decide", "parts"),
+    [
+        (Directory, about_people, [Person]),
+        (Submissions, about_submissions, [Submission, Version]),
+        (Votes, about_votes, [Vote, Ballot]),
+    ],
+)
+def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(kind, decide, parts):
+    """If this fails for a new field, let ``rows`` yield it, and let the random log above change it."""
+    untouched = {*vars(kind()), *((part, field.name) for part in parts for field in fields(part))} - CACHES
+    for seed in range(10):
+        rng, replayed, resumed = random.Random(seed), kind(), kind()
+        for step in range(150):
+            with suppress(DCNRError):
+                entry = json_bytes(decide(replayed, rng) or {"do": "of a later version"})
+                for state in (replayed, resumed):
+                    state.take(entry[: -1 if step % 37 == 0 else None])
+            if step % 10 == 9:
+                resumed, seen = restored(resumed), {}
+                assert shape(vars(resumed), {}) == shape(vars(replayed), seen), (seed, step)
+                untouched -= {name for name, empty in vars(kind()).items() if getattr(replayed, name) != empty}
+                for one in seen.values():
+                    for field in fields(one):
+                        default = field.default if field.default_factory is MISSING else field.default_factory()
+                        if getattr(one, field.name) != default:
+                            untouched.discard((type(one), field.name))
+    assert not untouched
+
+
+def test_the_snapshot_format_changes_with_the_effect_of_entries():
+    """A version that understands more entries must ignore older snapshots. If this fails, raise ``SNAPSHOT_FORMAT`` unless every log still
+    gives the same rows, and update the hash."""
+    functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
+    functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
+    source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
+    names = [field.name for part in (Person, Submission, Version, Vote, Ballot) for field in fields(part)]
+    digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
+    assert (SNAPSHOT_FORMAT, digest) == (1, "cf632afa9296")
