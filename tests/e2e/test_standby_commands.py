@@ -1,0 +1,188 @@
+"""The commands of a standby's operator, and audits without the store, with real processes on one machine."""
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.errors import NotAdmitted, Unreachable
+from dcnr.membership.invite import parse_invite
+from dcnr.people.examples import RatedExample
+from dcnr.protocol import messages as m
+from dcnr.transport.grpc.client import OrchestratorClient
+from tests.e2e.processes import Processes
+from tests.e2e.test_inference import PROMPT
+from tests.e2e.test_releases import Half
+from tests.e2e.test_response_audits import SHORT, audited, signed
+from tests.waiting import until
+
+
+def run(*words, code=0):
+    done = CliRunner().invoke(app, [str(word) for word in words])
+    assert done.exit_code == code, done.output
+    return done
+
+
+def call(child, message):
+    async def calling():
+        async with OrchestratorClient(child.address) as client:
+            return await client.call(message)
+
+    return asyncio.run(calling())
+
+
+class Club:
+    """A founder, and standbys whose charter names them."""
+
+    def __init__(self, processes, *standbys):
+        self.processes, self._listen = processes, {}
+        run("charter", "new", "--name", "club", "--test")
+        self.start_founder()
+        self.invite = json.loads(run("invite", "--uses", 9, "--json", "--network", self.founder.address).stdout)[
+            "invite"
+        ]
+        keys = [run("identity", "show", "--home", processes.folder / name).stdout.strip() for name in standbys]
+        run("charter", "propose", "--add-standby", ",".join(keys), "--network", self.founder.address)
+
+    def _start(self, name, *arguments):
+        child = self.processes.start(name, *arguments, "--listen", self._listen.get(name, "127.0.0.1:0"))
+        self._listen[name] = child.listen
+        return child
+
+    def start_founder(self):
+        self.founder = self._start("orchestrator", "orchestrator", "--charter", "charter.json")
+
+    def start_standby(self, name):
+        return self._start(name, "standby", self.invite, "--http", "127.0.0.1:0")
+
+    def start_pnode(self, name, *options):
+        return self._start(name, "pnode", "--bootstrap", self.invite, "--threads", "1", *options)
+
+    def copied(self, *standbys):
+        """Waits until these standbys can serve the store as it is now."""
+        peers = {standby.peer for standby in standbys}
+
+        def confirmed(part):
+            states = call(self.founder, m.GetStatus(mirrored=part)).standbys
+            return peers <= {one.peer for one in states if one.confirmed and one.age_s >= 0}
+
+        for part in ("community", "people", "current"):
+            until(lambda: confirmed(part))  # noqa: B023
+
+
+@pytest.fixture
+def processes(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    started = Processes(tmp_path / "dcnr")
+    started.folder.mkdir()
+    yield started
+    started.end()
+
+
+def example(question):
+    return RatedExample.from_json({"prompt": [{"role": "user", "content": question}], "chosen": "yes"}).to_bytes()
+
+
+def submissions(child, key):
+    listed = json.loads(call(child, m.ListSubmissions(key=key)).json)["submissions"]
+    return sorted((one["example"]["prompt"][0]["content"], one["status"]) for one in listed)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(300)
+def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
+    club = Club(processes, "one", "other")
+    one, other = club.start_standby("one"), club.start_standby("other")
+    with dcnr.connect(club.founder.address) as client:
+        ana, ben = client.add_person("Ana").key, client.add_person("Ben").key
+        club.copied(one, other)
+        until(lambda: all(state.addresses for state in call(one, m.GetStatus()).standbys))
+        until(lambda: len(list((one.home / "store" / "standby" / "known").iterdir())) == 2)
+        assert "the store answers" in run("store", "take-over", "--home", one.home, code=1).output
+        one.kill()
+        client.remove_person("Ben")
+        club.copied(other)
+    club.founder.kill()
+    one = club.start_standby("one")
+
+    call(one, m.SubmitExamples(key=ben, examples=(example("of a removed person"),)))
+    call(other, m.SubmitExamples(key=ana, examples=(example("at the other"),)))
+    reply = call(one, m.SubmitExamples(key=ana, examples=(example("kept"), example("withdrawn"))))
+    call(one, m.WithdrawExamples(key=ana, submissions=tuple(json.loads(reply.json)["submissions"][1:])))
+    assert submissions(one, ana) == [("kept", "waiting")]
+    queue = [file.read_bytes() for file in (one.home / "store" / "standby" / "queue").glob("*/*")]
+    assert (len(queue), [entry for entry in queue if ana.encode() in entry or b"withdrawn" in entry]) == (3, [])
+    with pytest.raises(Unreachable, match=f"review waits for .*{club.founder.listen}"):
+        call(one, m.ReviewSubmission(key=ana))
+    run("people", "block", "ben", "--home", one.home)
+    with pytest.raises(NotAdmitted, match="blocked"):
+        call(one, m.GetProfile(key=ben))
+    assert len(call(one, m.ListPersonalKeys()).people) == 1
+
+    assert "has a fresher copy" in run("store", "take-over", "--home", one.home, code=1).output
+    run("identity", "show", "--home", "stranger")
+    unsigned = run("store", "take-over", "--home", one.home, "--catch-up", "--key", "stranger/key", code=1)
+    assert "Later changes are missing" in " ".join(unsigned.output.split())
+    run("charter", "sign", "charter-3.json")
+    run("store", "take-over", "charter-3.json", "--home", one.home)
+    assert [person.name for person in call(one, m.ListPeople()).people] == ["Ana"]
+    until(lambda: submissions(one, ana) == [("at the other", "pending"), ("kept", "pending")])
+    until(lambda: not list((one.home / "store" / "standby" / "queue").glob("*/*")))
+    assert len(list((one.home / "store" / "people" / "texts").iterdir())) == 2
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
+def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(processes):
+    club = Club(processes, "standby")
+    standby, liar = club.start_standby("standby"), club.start_pnode("liar", "--misbehave", "responses")
+    auditors = [club.start_pnode(name) for name in ("trusted", "honest")]
+    run("trust", "issue", auditors[0].peer, "--network", club.founder.address)
+    with dcnr.connect(club.founder.address) as client:
+        client.add_release(Half(SHORT, b""), name="words")
+        client.promote("words")
+    club.copied(standby)
+    for child in (*auditors, club.founder):
+        child.kill()
+    until(
+        lambda: (
+            [node.descriptor.peer for node in call(standby, m.ListNodes()).nodes if node.colour == "green"]
+            == [liar.peer]
+        )
+    )
+
+    async def audit():
+        place = replace(parse_invite(club.invite).place, addresses=(standby.listen,))
+        async with dcnr.AsyncClient(str(place)) as net, net.answers("current") as answers:
+            await answers.model()
+            await asyncio.to_thread(until, lambda: answers.replicas.ready)
+            (replica,) = answers.replicas.ready
+            sampling = m.Sampling(seed=5, temperature=1.0)
+            question = m.Ask(serving=replica.serving, token="", prompt=PROMPT, max_tokens=8, sampling=sampling)
+            receipt = await signed(net, replica, question)
+            for name in ("trusted", "honest"):  # They have to register without the store.
+                await asyncio.to_thread(club.start_pnode, name)
+            return await audited(net, receipt)
+
+    found = asyncio.run(audit())
+    assert (found["result"], found["peer"], found["evidence"]) == ("failed", liar.peer, "")
+    assert not any(node.quarantine for node in call(standby, m.ListNodes()).nodes)
+    findings = standby.home / "store" / "standby" / "queue" / "finding"
+    until(lambda: list(findings.glob("*")))
+    standby.kill()
+    standby = club.start_standby("standby")
+    until(lambda: any("differ from those of others" in node.idle for node in call(standby, m.ListNodes()).nodes))
+    club.start_founder()
+    until(lambda: not list(findings.glob("*")))
+    credit = {one.peer: one.quarantines for one in call(club.founder, m.ListCredit(entries=False)).credits}
+    assert credit[liar.peer] == 1
+    (description,) = (club.founder.home / "store" / "community" / "evidence").glob("*/*.json")
+    assert (
+        "PROVEN WRONG"
+        in CliRunner().invoke(app, ["trust", "check", description.stem, "--network", club.founder.address]).output
+    )
