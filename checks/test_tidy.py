@@ -13,6 +13,7 @@ BROAD = {
     "dcnr.data.text.tokenizer": 1,
     "dcnr.data.text.workers": 1,
     "dcnr.devtools.sim.world": 1,
+    "dcnr.devtools.faults.soak": 1,
 }
 """Process boundaries: where ``except Exception`` may stand, and how often. Each logs the error with its context."""
 COMMANDS = ("dcnr.cli", "dcnr.devtools.bench", "dcnr.devtools.faults")

@@ -34,8 +34,8 @@ class Soak:
 
     def _record(self, kind: str, **values: Any) -> None:
         record = {"kind": kind, "at_s": round(time.monotonic() - self._begun, 1), "clock": time.strftime("%X")}
-        with self._lock, (self._community.folder / "soak.jsonl").open("a") as file:
-            file.write(json.dumps(record | values) + "\n")
+        with self._lock, (self._community.folder / "soak.jsonl").open("ab") as file:
+            file.write(json.dumps(record | values).encode() + b"\n")
         if kind == "fault" or values.get("error"):
             warn(f"{record['at_s']:7.1f} s  {kind}: {values.get('error') or self._fault}")
 
@@ -43,7 +43,7 @@ class Soak:
         begun, fault, error = time.monotonic(), self._fault, ""
         try:
             activity(number)
-        except Exception as failure:
+        except Exception as failure:  # Every failure is counted, and none ends the run.
             error = f"{type(failure).__name__}: {failure}"
         faults = ", then ".join(dict.fromkeys((fault, self._fault)))
         self._record(activity.__name__, took_s=round(time.monotonic() - begun, 2), error=error, fault=faults)
@@ -101,8 +101,8 @@ class Soak:
             self._begun = time.monotonic()
             rounds = (partial(self._attempt, one) for one in (club.train, club.vote, club.promote, club.tidy))
             for loop in (
-                (1, partial(requests.submit, self._attempt, club.chat)),
-                (self._every_s / 10, partial(requests.submit, self._attempt, club.submit)),
+                (1, lambda number: requests.submit(self._attempt, club.chat, number)),
+                (self._every_s / 10, lambda number: requests.submit(self._attempt, club.submit, number)),
                 (self._every_s / 2, partial(self._attempt, club.review)),
                 (self._every_s * 2, *rounds),
                 (self._every_s / 5, self._sample),

@@ -57,7 +57,7 @@ class SoakCommunity:
     def command(self, *words: str) -> str:
         """Runs a command as the founder, patiently enough for a long outage. Returns its output, or raises :class:`Unavailable`."""
         line, environment = children.command(MAIN, *words), self._environment | {"DCNR_NETWORK": self.address}
-        done = subprocess.run(line, env=environment, input="", capture_output=True, text=True, timeout=600)
+        done = subprocess.run(line, env=environment, input="", capture_output=True, encoding="utf-8", timeout=600)
         if done.returncode:
             raise Unavailable(f"`dcnr {' '.join(words)}` failed: {done.stderr.strip()[-400:]}")
         return done.stdout.strip()
@@ -81,7 +81,7 @@ class SoakCommunity:
         home, environment = str(self.folder / name), self._environment | {"DCNR_LIFELINE": "1"}
         if name == "proxy":
             Path(home).mkdir(exist_ok=True)
-            Path(home, "nginx.conf").write_text(NGINX % (*self.gateways, self.proxy))
+            Path(home, "nginx.conf").write_bytes((NGINX % (*self.gateways, self.proxy)).encode())
             line = [self._nginx, "-e", "stderr", "-p", home, "-c", "nginx.conf"]
         else:
             line = children.command(MAIN, *self._arguments[name], "--home", home)
@@ -92,7 +92,7 @@ class SoakCommunity:
         """Returns a process with its descendants; nothing if it has ended."""
         with suppress(psutil.NoSuchProcess):
             if (process := self.running[name]).poll() is None:
-                return [root := psutil.Process(process.pid), *root.children(recursive=True)]
+                return [psutil.Process(process.pid), *psutil.Process(process.pid).children(recursive=True)]
         return []
 
     def inflict(self, name: str, action: str) -> None:
@@ -113,7 +113,7 @@ class SoakCommunity:
         tree = self.tree(name)
         return {
             "rss_mb": sum(one.memory_info().rss for one in tree) / 1e6,
-            "descriptors": sum(one.num_handles() if psutil.WINDOWS else one.num_fds() for one in tree),
+            "descriptors": sum(getattr(one, "num_handles" if psutil.WINDOWS else "num_fds")() for one in tree),
             "threads": sum(one.num_threads() for one in tree),
             "disk_mb": sum(path.stat().st_size for path in (self.folder / name).rglob("*")) / 1e6,
         }

@@ -15,7 +15,7 @@ Record = dict[str, Any]
 def summarize(file: Path) -> Record:
     """Evaluates the records of a run, also of one that still goes on. Requests that the end of a run has cut off do not count."""
     groups: dict[str, list[Record]] = defaultdict(list)
-    records = list(takewhile(lambda record: record["kind"] != "end", map(json.loads, file.read_text().splitlines())))
+    records = list(takewhile(lambda record: record["kind"] != "end", map(json.loads, file.read_bytes().splitlines())))
     for record in records:
         groups[record.get("process", record["kind"])].append(record)
     failures = [one for one in (*groups["chat"], *groups["crash"], *groups["recount"]) if one["error"]]
