@@ -50,7 +50,7 @@ async def client_of(orchestrator, *others, local):
     )
 
     async def status():
-        return SimpleNamespace(others=[other.address for other in others])
+        return SimpleNamespace(others=[other.address for other in others], standbys=(), is_standby=False)
 
     async def token(*addresses):
         (part,) = [part async for part in client.answer(addresses, ASK)]

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.reachability import REACHABLE, DialBackResult, PortMapping, ReachabilityVerdict, relayed_address
 from dcnr.transport.grpc import reach as module
 from dcnr.transport.grpc.reach import Reach
+from tests.transport.community import ORCHESTRATOR, STRANGER, Member
 from tests.transport.peers import Peer
 
 OUTSIDE, INSIDE = "198.51.100.2", "192.168.7.2"
@@ -217,3 +219,18 @@ async def test_without_an_answer_the_next_orchestrator_is_asked(monkeypatch: pyt
         world.silent, world.open_ports = False, {port_of(a)}
         await reach.ready(orchestrator.address)
         assert a.hub.descriptor.addresses[-1] == f"{OUTSIDE}:{port_of(a)}"
+
+
+async def test_relayed_connections_never_end_at_the_port_for_commands(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """A standby that listens on a wildcard address takes commands, without TLS or proof, at the same port on loopback."""
+    world = World(monkeypatch)
+    async with (
+        Member(tmp_path, ORCHESTRATOR, role="orchestrator", relay=True) as orchestrator,
+        Member(tmp_path, STRANGER, commands="127.0.0.1:0") as standby,
+    ):
+        standby.server.address = standby.hub.commands.replace("127.0.0.1", "0.0.0.0")
+        async with world.reaching(standby, orchestrator):
+            orchestrator.hub.dial(standby.id, (relayed_address(orchestrator.address, standby.id),))
+            await standby.events.count("up", 1)

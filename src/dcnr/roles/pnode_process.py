@@ -283,7 +283,14 @@ class PNodeProcess:
             await _exit_on(NotAdmitted, self.member.join(address))
         if self.reach is not None:
             await self.reach.ready(address)
-        return await self._send_registration(address)
+        try:
+            reply = await self._send_registration(address)
+        except DCNRError:  # Nothing is announced there until a later attempt succeeds.
+            self.orchestrators = {peer: known for peer, known in self.orchestrators.items() if known[0] != address}
+            raise
+        if self.reach is not None:
+            self.reach.met(address)
+        return reply
 
     async def _send_registration(self, address: str) -> Registered:
         self.driver.post(AddressesChanged(addresses=self.hub.descriptor.addresses))

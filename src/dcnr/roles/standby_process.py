@@ -285,6 +285,7 @@ class StandbyProcess:
         self._met[address] = None
         if self._reach is not None:
             await self._reach.ready(address)
+            self._reach.met(address)
             await self._announce()
 
     def own_state(self) -> m.StandbyState:

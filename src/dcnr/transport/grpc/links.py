@@ -102,6 +102,8 @@ class LinkHub:
         """Listen address of this process's server, as ``HOST:PORT``."""
         self.commands = ""
         """Loopback address at which this server takes CLI calls without TLS; empty if it has no such listener."""
+        self.loopback = ""
+        """Loopback address with TLS of a server that has ``commands``. Relayed connections end here: commands need no proof of a key."""
         self._table = table
         self._events = events
         self._links: dict[PeerId, Link] = {}

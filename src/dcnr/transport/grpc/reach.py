@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 
@@ -64,7 +65,7 @@ class Reach:
         host, _, port = server.rpartition(":")
         self._hub = hub
         self._limits = hub.limits
-        self._server = f"{_LOOPBACK.get(host, host)}:{port}"
+        self._server = hub.loopback or f"{_LOOPBACK.get(host, host)}:{port}"
         """Address of this process's own server, where relayed connections end."""
         self._orchestrators = orchestrators
         self._report = report
@@ -99,9 +100,6 @@ class Reach:
             # It may be a relay, and other relays may have been away together with it.
             for relay in self._relays.values():
                 relay.retry_at, relay.pause_s = 0.0, self._limits.relay_retry_first_s
-            if all(answer.by != orchestrator for answer in self._facts.answers):
-                # It is a relay for the time when the others are away. The caller first registers there.
-                self._check_at = min(self._check_at, asyncio.get_running_loop().time() + self._limits.dial_timeout_s)
             self._changed.set()
             return
         async with self._lock:
@@ -112,6 +110,12 @@ class Reach:
                 self._announced = self._known_relays, self._addresses
                 self._hub.descriptor = replace(self._hub.descriptor, addresses=self._addresses)
                 self._begun.set()
+
+    def met(self, orchestrator: str) -> None:
+        """Checks again if an orchestrator has answered that the last check did not reach: it is a relay while the others are away."""
+        if "/" not in orchestrator and all(answer.by != orchestrator for answer in self._facts.answers):
+            self._check_at = 0.0
+            self._changed.set()
 
     async def run(self) -> None:
         """Repeat the reachability checks and keep the relays attached, until this is canceled."""
@@ -165,6 +169,7 @@ class Reach:
     ) -> ReachabilityFacts:
         """Ask orchestrators to dial back to these ports of this machine. Returns ``facts`` with their results."""
         asked = orchestrators[: self._limits.reach_asked]
+        self._check_at = math.inf  # A check that is requested meanwhile follows this one.
         answers: list[DialBackResult] = []
         problem = "no orchestrator has answered yet"
         attempts = (ask(self._hub.channels, address, facts.peer, ports, self._limits) for address in asked)
@@ -181,7 +186,7 @@ class Reach:
                 raise result
             if not isinstance(result, Unreachable):
                 again_s = self._limits.reach_interval_s
-        self._check_at = asyncio.get_running_loop().time() + again_s
+        self._check_at = min(self._check_at, asyncio.get_running_loop().time() + again_s)
         # If nobody answers, nothing is known to have changed.
         return replace(facts, answers=tuple(answers) or facts.answers, not_asked=problem)
 

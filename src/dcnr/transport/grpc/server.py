@@ -167,6 +167,8 @@ async def serve(
     if commands:
         near, asked = parse_address(commands)
         hub.commands = f"{near}:{_add(server, commands, near, asked)}"
+        if credentials is not None:
+            hub.loopback = f"{near}:{_add(server, commands, near, 0, credentials)}"
     for name in ("", *names):
         await checks.set(name, health_pb2.HealthCheckResponse.SERVING)
     await server.start()
