@@ -104,6 +104,18 @@ class Host:
         self.run("nft", "-f", "-", text=f"table inet firewall {{ chain incoming {{ {chain} }}\n}}")
 
     @contextlib.contextmanager
+    def cut_off(self, *others: Host) -> Iterator[None]:
+        """In the block, all IPv4 packets between this host and some others are lost."""
+        addresses = ", ".join(other.ipv4 for other in others)
+        incoming = f"type filter hook input priority filter; ip saddr {{ {addresses} }} drop;"
+        outgoing = f"type filter hook output priority filter; ip daddr {{ {addresses} }} drop;"
+        self.run("nft", "-f", "-", text=f"table inet cut {{ chain a {{ {incoming} }}\nchain b {{ {outgoing} }}\n}}")
+        try:
+            yield
+        finally:
+            self.run("nft", "delete", "table", "inet", "cut")
+
+    @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
         """Sockets that this thread opens in the block belong to this host."""
         with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{self.name}") as file:
