@@ -121,3 +121,28 @@ async def test_thinking_is_off_until_its_switch_is_on_which_only_some_models_hav
         await page.reload()
         await shows(page, "plain-v1")
         assert await page.get_by_label("Think").count() == 0
+
+
+async def test_a_page_without_its_gateway_offers_only_links_to_other_web_addresses():
+    class Founder(Orchestrator):
+        async def document(self, message):
+            hostile = ["javascript:alert(1)//", "data:text/html,x", "//c.example.org", "https://a@d.example.org"]
+            return await super().document(message) | {"gateways": [url, "https://b.example.org/chat", *hostile]}
+
+    async def offered():
+        await shows(page, "Your conversations stay with this address.")
+        return await page.evaluate("[...document.querySelectorAll('.banners a')].map((one) => one.href)")
+
+    founder = Founder(away=True)
+    async with served(Model(), KEYED, Watched(), founder) as url, browser() as page:
+        await page.goto(f"{url}/#key={ANA}&standby=https://a.example.org&standby=javascript:alert(1)//")
+        assert await offered() == [f"https://a.example.org/#key={ANA}"]
+        await shows(page, "Personal keys cannot be checked now")
+        founder.away = False
+        await page.reload()
+        await shows(page, "Ana")
+        await page.route("**/*", lambda route: route.abort())
+        await page.get_by_label("Your message").fill("Hi")
+        await page.keyboard.press("Enter")
+        # The fixture checks that no other host was asked.
+        assert await offered() == [f"https://b.example.org/chat/#key={ANA}"]

@@ -4,6 +4,7 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -31,11 +32,14 @@ class Orchestrator:
     keys: list = field(default_factory=lambda: [ANA, BEN])
     voting: bool = False
     away: bool = False
+    standbys: tuple = ()
     asked: list = field(default_factory=list)
 
     async def expect(self, message, kind):
         if self.away:
             raise Unreachable("no orchestrator answers")
+        if isinstance(message, m.GetStatus):
+            return SimpleNamespace(standbys=self.standbys if message.mirrored == "people" else ())
         if isinstance(message, m.PrepareBallot):
             return m.BallotPrepared(vote=1, candidate="owner/small", current="current", question="q", prompt=b"")
         unused = {"name": "", "added_unix_s": 0.0, "named": False, "machines": 0}
@@ -144,6 +148,17 @@ async def test_other_origins_change_nothing_even_if_they_may_use_the_api(headers
     async with gateway(None, orchestrator) as call:
         assert (await call("/api/v1/submissions/withdraw", {"all": True}, **headers))[0] == status
     assert len(orchestrator.asked) == (status == 200)
+
+
+async def test_a_withdrawal_names_the_standbys_that_lack_it():
+    standbys = (
+        m.StandbyState(peer="a" * 40, url="https://a.example.org", confirmed=True),
+        m.StandbyState(peer="b" * 40, url="https://b.example.org"),
+        m.StandbyState(peer="c" * 40),
+    )
+    async with gateway(None, Orchestrator(standbys=standbys)) as call:
+        reply = json.loads((await call("/api/v1/submissions/withdraw", {"all": True}))[1])
+    assert reply["lacking"] == ["https://b.example.org", "c" * 12]
 
 
 async def order_of(*requests):

@@ -115,10 +115,16 @@ async def _own(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
+    """Withdraws submissions, waits briefly for the standbys, and names those that lack the withdrawal."""
     everything = fields.flag("all")
     ids = () if everything else (fields.text("submission")[:100],)
     message = m.WithdrawExamples(key=key_of(request), submissions=ids, everything=everything)
-    return await people_of(request).calls.document(message)
+    calls = people_of(request).calls
+    reply = await calls.document(message)
+    # A standby that has queued the withdrawal lists itself first. The others can only learn of it from the store.
+    queued = bool(reply.get("waiting"))
+    standbys = (await calls.expect(m.GetStatus(mirrored="" if queued else "people"), m.Status)).standbys[queued:]
+    return reply | {"lacking": [one.url or one.peer[:12] for one in standbys if not one.confirmed]}
 
 
 async def _review(request: Request, fields: Fields) -> dict[str, Any]:

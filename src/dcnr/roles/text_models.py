@@ -15,7 +15,7 @@ from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, analysed, expected_context
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
-from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
+from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName, Unreachable
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.conversation import template_inputs
@@ -199,9 +199,13 @@ class TextModels:
                 if info.current:
                     found = {CURRENT: (info.added_unix_s, info.release.network)} | found
                 found[info.release.name] = info.added_unix_s, info.release.network
-        # A name that several models have, such as two quantizations of one, means the newest.
-        newest = {known.name: known.network for known in await self._client.networks()}
-        for session in reversed(await self._client.sessions()):
+        try:
+            # A name that several models have, such as two quantizations of one, means the newest.
+            newest = {known.name: known.network for known in await self._client.networks()}
+            sessions = await self._client.sessions()
+        except Unreachable:  # A standby without the store only serves releases.
+            newest, sessions = {}, ()
+        for session in reversed(sessions):
             if session.committed_step > 0 and Record.from_bytes(session.record).tokenizer:
                 of_model = [session.network_name] if newest.get(session.network_name) == session.network else []
                 for name in (*of_model, session.name or session.session):

@@ -86,6 +86,7 @@ class DashboardState:
             "unix_s": status.unix_s,
             "totals": totals,
             "community": bool(status.community),
+            "waits_for": status.waits_for,
             "problems": [names.in_text(text) for text in self._problems(machines)],
             "incidents": self._journal.incidents(names),
             "sessions": sessions,

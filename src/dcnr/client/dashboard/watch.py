@@ -141,7 +141,7 @@ class DashboardFeed:
     async def _poll(self, *, everything: bool) -> dict[str, Any]:
         client, view = self._client, self._view
         status = await client.status()
-        view.sessions(await client.sessions())
+        view.sessions(() if status.waits_for else await client.sessions())  # Only the store knows sessions.
         nodes = await client.nodes()
         if everything:
             view.releases = await client.releases()

@@ -2,33 +2,51 @@
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
+const GATEWAYS = "dcnr-gateways";
 const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
 const RETRIES = 8;
 
 const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
 
+// The addresses of the community's gateways. They are forgotten with the key, so a stranger's link cannot add one for another key.
+export const gateways = {
+  get: () => localStorage.getItem(GATEWAYS)?.split(" ") ?? [],
+  set: (urls = []) => (urls.length ? localStorage.setItem(GATEWAYS, urls.join(" ")) : localStorage.removeItem(GATEWAYS)),
+};
+
 export const key = {
   get: () => localStorage.getItem(KEY) ?? "",
-  set: (value) => (value ? localStorage.setItem(KEY, value) : localStorage.removeItem(KEY)),
+  set: (value) => (gateways.set(), value ? localStorage.setItem(KEY, value) : localStorage.removeItem(KEY)),
   isPersonal: () => key.get().startsWith("dcnr-person-"),
   // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
   fromLink() {
     const found = /^#key=([\w-]+)/.exec(location.hash);
-    if (found) key.set(found[1]), history.replaceState(null, "", location.pathname);
-    return Boolean(found);
+    if (!found) return false;
+    key.set(found[1]);
+    gateways.set(new URLSearchParams(location.hash).getAll("standby"));
+    history.replaceState(null, "", location.pathname);
+    return true;
   },
 };
+
+export const isOutage = (error) => [undefined, 502, 503, 504].includes(error.status);
+export const outages = new EventTarget(); // It gets an event for each request that fails because the gateway or the store is away.
+
+function reported(error) {
+  if (isOutage(error) && error.name !== "AbortError") outages.dispatchEvent(new Event("outage"));
+  throw error;
+}
 
 // Sends a request with the API key. Throws an error with the server's message and `status`.
 export async function ask(path, { body, signal } = {}) {
   const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
   const [content, type] = body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
-  const response = await fetch(path, { headers, signal, ...sent });
+  const response = await fetch(path, { headers, signal, ...sent }).catch(reported);
   if (response.ok) return response;
   const reply = await response.json().catch(() => null);
-  throw Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status });
+  reported(Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status }));
 }
 
 // Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as during a restart.
@@ -37,7 +55,7 @@ export async function send(path, body) {
     try {
       return await (await ask(path, { body })).json();
     } catch (error) {
-      if (![undefined, 502, 503, 504].includes(error.status) || failures === RETRIES) throw error;
+      if (!isOutage(error) || failures === RETRIES) throw error;
       await pause(failures);
     }
   }

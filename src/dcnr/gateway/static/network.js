@@ -1,8 +1,9 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { key, send, useAction, useLive } from "./live.js";
+import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation } from "./navigation.js";
 import { Banner, Card, Empty, Failure, Header } from "./parts.js";
+import { OtherGateways, useOutage } from "./standbys.js";
 import { Chat } from "./views/chat.js";
 import { Datasets } from "./views/datasets.js";
 import { Events } from "./views/events.js";
@@ -65,11 +66,12 @@ function useView(views, main, profile) {
   return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation];
 }
 
-// The profile of the key, which `load` fetches.
+// The profile of the key, which `load` fetches and `keep` replaces.
 function useProfile() {
   const [me, setMe] = useState(null);
-  const [load, { error }] = useAction(async () => setMe(await send("api/v1/me")));
-  return { me, error, load };
+  const keep = (profile) => (gateways.set(profile.gateways), setMe(profile));
+  const [load, { error }] = useAction(async () => keep(await send("api/v1/me")));
+  return { me, error: !me && error, load, keep };
 }
 
 function Condition({ state, broken, all }) {
@@ -78,6 +80,7 @@ function Condition({ state, broken, all }) {
   if (!state?.problems) return null;
   const incidents = state.incidents.filter((one, age) => !one.settled || (all && age < 2 && state.unix_s - one.unix_s < INCIDENT_S));
   return html`
+    ${state.waits_for && html`<${Banner} tone="warning" title="This standby serves by itself.">Training, decisions and the list of runs wait for ${state.waits_for}.<//>`}
     ${state.problems.map((text) => html`<${Banner} tone="bad" title="This needs attention.">${text}<//>`)}
     ${incidents.map(
       (one) => html`
@@ -109,10 +112,14 @@ function Dashboard({ attempt, onKey }) {
 function PersonalPage({ onKey }) {
   const [main, profile] = [useRef(), useProfile()];
   const [, view, navigation] = useView(OF_A_PERSON, main, profile);
+  const outage = useOutage(profile.keep);
   useEffect(() => void profile.load(), []);
   return html`
     <${Header} who=${profile.me?.name ?? ""}>${navigation}<//>
-    <main ref=${main} tabindex="-1">${view()}${profile.error && html`<${SignIn} onKey=${onKey} />`}</main>`;
+    <main ref=${main} tabindex="-1">
+      <div class="banners" role="status"><${OtherGateways} outage=${outage} /></div>
+      ${view()}${profile.error && html`<${SignIn} onKey=${onKey} />`}
+    </main>`;
 }
 
 function Page() {

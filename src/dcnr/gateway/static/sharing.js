@@ -75,4 +75,4 @@ export function Rating({ me, messages, rating, onClose }) {
 }
 
 export const thanks = (reply) =>
-  reply.new ? `Submitted${reply.new > 1 ? ` ${count(reply.new, "example")}` : ""}${reply.approvals ? " for review" : ""}. Thank you!` : "You had submitted that already.";
+  reply.new ? `Submitted${reply.new > 1 ? ` ${count(reply.new, "example")}` : ""}${reply.approvals ? " for review" : ""}. ${reply.waiting ? "It waits at this standby until the community's store is back. " : ""}Thank you!` : "You had submitted that already.";

@@ -11,7 +11,7 @@ from dcnr.errors import Unavailable, UnknownName, Unreachable
 from dcnr.ids import PeerId
 from dcnr.machine import AddressesChanged, Effect, Event, Instant, Tick
 from dcnr.membership.community import BALLOT_CALLS
-from dcnr.model.graph import json_bytes
+from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.standby.copy_age import CopyAge
@@ -23,7 +23,7 @@ from dcnr.trust.responses import ResponseReceipt
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents
 """The requests that a standby answers however old its copy is."""
 _FROM_THE_MIRROR = (
-    *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates),
+    *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions),
 )
@@ -124,7 +124,18 @@ class StandbyMachine(OrchestratorMachine):
         if isinstance(message, m.FollowReplicas):
             await self._models.follow(request, message, self._release)
             return None
+        if isinstance(message, m.GetNetwork):
+            return await self._definition(message.network)
         return await super()._answer(request, message, local)
+
+    async def _definition(self, id: str) -> m.NetworkDefinition:
+        """Returns the model of a release, from which a gateway knows its context length."""
+        releases = self._clients.releases
+        await releases.fresh()
+        if (release := next((one for one in releases.readable.values() if one.network == id), None)) is None:
+            raise Unreachable("this standby only knows the models of its releases, and only by their ids")
+        network = await releases.network(release)
+        return m.NetworkDefinition(network=network.id, definition=canonical_json(network.definition))
 
     async def _release(self, target: str, precision: str) -> ModelVersion:
         releases = self._clients.releases

@@ -87,6 +87,8 @@ class StandbyCalls:
         return replace(reply, standbys=states) if isinstance(reply, m.Status) else reply
 
     def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
+        if isinstance(message, m.FollowSession) and (link := self.follower.link) is not None:
+            return link.connection.stream(message)  # The curves of the standby's dashboard.
         return self._replicas(message) if isinstance(message, m.FollowReplicas) else self.machine.stream(message)
 
     async def _replicas(self, request: m.FollowReplicas) -> AsyncGenerator[m.Message]:

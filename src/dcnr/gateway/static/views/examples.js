@@ -3,9 +3,10 @@ import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, Failure } from "../parts.js";
 import { Example, Sharing, thanks } from "../sharing.js";
+import { Waits } from "../standbys.js";
 import { bytes, moment, number } from "../words.js";
 
-const STATUS = { pending: ["starting", "Waits for review"], approved: ["finished", "Approved"], rejected: ["failed", "Rejected"] };
+const STATUS = { waiting: ["", "Waits for the store"], pending: ["starting", "Waits for review"], approved: ["finished", "Approved"], rejected: ["failed", "Rejected"] };
 const WITHDRAW = "The text is deleted, also from the mirror. Datasets that were already frozen keep it, and trained weights keep what they learned.";
 
 function Writing({ me, onSubmitted }) {
@@ -47,22 +48,29 @@ function Writing({ me, onSubmitted }) {
     <//>`;
 }
 
-function Own({ changes }) {
+// Says which copies of a withdrawn text remain.
+const withdrawn = ({ waiting, lacking }) =>
+  (waiting ? "Withdrawn at this standby. The community's store deletes its copy when it is back." : "Withdrawn.") +
+  (lacking.length ? ` These standbys may keep the text until they next reach the store: ${lacking.join(", ")}.` : "");
+
+function Own({ me, changes }) {
   const [list, setList] = useState(null);
+  const [said, setSaid] = useState("");
   const [load, loading] = useAction(async (shown = []) => {
     const page = await send(`api/v1/submissions?before=${shown.at(-1)?.number ?? 0}`);
     setList({ ...page, submissions: [...shown, ...page.submissions] });
   });
   const [withdraw, { busy, error }] = useAction(async (submission) => {
     if (!confirm(`Withdraw ${submission ? "this example" : `all ${number(list.total)} of your examples`}? ${WITHDRAW}`)) return;
-    await send("api/v1/submissions/withdraw", submission ? { submission } : { all: true });
+    setSaid(withdrawn(await send("api/v1/submissions/withdraw", submission ? { submission } : { all: true })));
     await load(submission ? list.submissions.filter((one) => one.id !== submission) : []);
   });
   useEffect(() => void load(), [changes]);
+  useEffect(() => void (!me.waits_for && list?.submissions.some((one) => one.status === "waiting") && load()), [me]);
   const all = list?.total > 1 && html`<button class="quiet" disabled=${busy} onClick=${() => withdraw()}>Withdraw all</button>`;
   return html`
     <${Card} title="Your examples${list?.total ? ` (${number(list.total)})` : ""}" aside=${all}>
-      <${Failure} error=${error || loading.error} />
+      <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
       ${!list?.total && html`<${Empty}>${list ? "You have submitted none." : "Loading…"}<//>`}
       ${list?.submissions.map((one) => html`
         <article key=${one.id} class="submission">
@@ -91,13 +99,13 @@ function Profile({ me }) {
   return html`
     <${Card} title="You: ${me.name}" aside=${key.get() && html`<button class="quiet" onClick=${signOut}>Sign out</button>`}>
       <label class="check">
-        <input type="checkbox" checked=${named} onChange=${agree} /> Name me and my machines on the pages of releases and in their model cards. Cards that were already exported do not change.
+        <input type="checkbox" checked=${named} disabled=${Boolean(me.waits_for)} onChange=${agree} /> Name me and my machines on the pages of releases and in their model cards. Cards that were already exported do not change.
       </label>
-      <${Failure} error=${error} />
+      <${Waits} me=${me} what="Changing this" /><${Failure} error=${error} />
     <//>`;
 }
 
 export function Examples({ me }) {
   const [changes, setChanges] = useState(0);
-  return html`<${Writing} me=${me} onSubmitted=${() => setChanges(changes + 1)} /><${Profile} me=${me} /><${Own} changes=${changes} />`;
+  return html`<${Writing} me=${me} onSubmitted=${() => setChanges(changes + 1)} /><${Profile} key=${`${me.waits_for}`} me=${me} /><${Own} me=${me} changes=${changes} />`;
 }

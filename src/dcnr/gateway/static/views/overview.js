@@ -59,7 +59,7 @@ export function Overview({ state, subject, live }) {
       <div class="column">
         ${session
           ? html`<${Training} session=${session} state=${state} live=${live} />`
-          : html`<${Card}><h1>Nothing is trained yet</h1><${Empty}><code>dcnr train FILE --data PATH --steps N</code> begins a session.<//><//>`}
+          : !state.waits_for && html`<${Card}><h1>Nothing is trained yet</h1><${Empty}><code>dcnr train FILE --data PATH --steps N</code> begins a session.<//><//>`}
         ${others.length > 0 && html`<p class="others">Also in training: ${others.map((one) => html`<a href="#//${one.id}">${one.name}</a>`)}</p>`}
       </div>
       <div class="column">

@@ -3,12 +3,15 @@ import { html, useEffect, useLayoutEffect, useState } from "../vendor/htm-preact
 import { send, useAction } from "../live.js";
 import { Card, Empty, Failure } from "../parts.js";
 import { Example } from "../sharing.js";
+import { Waits } from "../standbys.js";
 import { count, number } from "../words.js";
 
 // Label, and the verdict that is sent, by key.
 const VERDICTS = { a: ["Approve", true], r: ["Reject", false], s: ["Skip", null] };
 
-export function Review({ me }) {
+export const Review = ({ me }) => (me.waits_for ? html`<${Waits} me=${me} what="Review" />` : html`<${Queue} me=${me} />`);
+
+function Queue({ me }) {
   const [queue, setQueue] = useState(null);
   const shown = queue?.next;
   const [judge, { busy, error }] = useAction(async (approve) => {

@@ -4,6 +4,7 @@ import { ask, events, send, useAction } from "../live.js";
 import { Markdown } from "../markdown.js";
 import { Banner, Card, Empty, Facts, Failure, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
+import { Waits } from "../standbys.js";
 import { count, number, sentence } from "../words.js";
 
 const REFRESH_MS = 15000;
@@ -129,6 +130,7 @@ export function Vote({ me }) {
   if (!tally?.vote) return html`<${Card} title="Vote"><${Empty}>${tally ? "There has been no vote yet." : "Loading…"}<//><${Failure} error=${error} /><//>`;
   const obstacle = me.nobody ?? tally.own.obstacle;
   return html`
-    ${tally.outcome === "open" && (obstacle ? html`<${Banner} tone="warning" title=${sentence(obstacle)} />` : html`<${Ballot} key=${tally.vote} me=${me} tally=${tally} onTally=${keep} />`)}
+    ${tally.outcome === "open" && html`<${Waits} me=${me} what="Voting" />`}
+    ${tally.outcome === "open" && !me.waits_for && (obstacle ? html`<${Banner} tone="warning" title=${sentence(obstacle)} />` : html`<${Ballot} key=${tally.vote} me=${me} tally=${tally} onTally=${keep} />`)}
     <${Failure} error=${error} /><${Tally} tally=${tally} /><${Ballots} key=${`ballots ${tally.vote}`} me=${me} tally=${tally} />`;
 }
