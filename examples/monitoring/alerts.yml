@@ -21,6 +21,33 @@ groups:
           summary: The mirror of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind the store.
           description: "`dcnr status` says why."
 
+      # Only the orchestrators of a community have this series.
+      - alert: DcnrNoStandby
+        expr: dcnr_standbys == 0
+        for: 1h
+        labels:
+          severity: info
+        annotations:
+          summary: The community of {{ $labels.instance }} has no standby.
+          description: "`dcnr standby INVITE` on another member's machine keeps the model answering without the store."
+
+      # The smallest value is the newest: only the store hears from every standby.
+      - alert: DcnrStandbyLagging
+        expr: min by (standby) (dcnr_standby_lag_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Standby {{ $labels.standby }} is {{ $value | humanizeDuration }} behind the store.
+          description: "`dcnr status` says why."
+
+      - alert: DcnrStandbyCopyOld
+        expr: min by (standby) (dcnr_standby_copy_age_seconds) > 48 * 3600
+        labels:
+          severity: critical
+        annotations:
+          summary: Standby {{ $labels.standby }} has not copied the store for two days. By default, it stops serving after three.
+
       # Each small checkpoint that still fits resets the gauge, so the rule looks back.
       - alert: DcnrStoreFull
         expr: max_over_time(dcnr_store_full[5m]) == 1 or dcnr_store_disk_free_bytes < 2 ^ 20

@@ -56,6 +56,50 @@ tests:
               summary: The mirror of stopped is 21m 0s behind the store.
               description: "`dcnr status` says why."
 
+  - name: a standby that stops copying is reported, and one that only another standby does not hear is not
+    interval: 1m
+    input_series:
+      - series: dcnr_standby_lag_seconds{instance="store", standby="stopped"}
+        values: 0+60x30
+      - series: dcnr_standby_lag_seconds{instance="store", standby="fine"}
+        values: 2x30
+      - series: dcnr_standby_lag_seconds{instance="other", standby="fine"}
+        values: 0+60x30
+      - series: dcnr_standby_copy_age_seconds{instance="store", standby="stopped"}
+        values: 172000+60x30
+    alert_rule_test:
+      - {alertname: DcnrStandbyLagging, eval_time: 18m, exp_alerts: []}
+      - alertname: DcnrStandbyLagging
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, standby: stopped}
+            exp_annotations:
+              summary: Standby stopped is 21m 0s behind the store.
+              description: "`dcnr status` says why."
+      - {alertname: DcnrStandbyCopyOld, eval_time: 13m, exp_alerts: []}
+      - alertname: DcnrStandbyCopyOld
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {severity: critical, standby: stopped}
+            exp_annotations:
+              summary: Standby stopped has not copied the store for two days. By default, it stops serving after three.
+
+  - name: a community without a standby is reported
+    interval: 1m
+    input_series:
+      - series: dcnr_standbys{instance="alone"}
+        values: 0x61
+      - series: dcnr_standbys{instance="founded"}
+        values: 0x30 1x30
+    alert_rule_test:
+      - alertname: DcnrNoStandby
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: info, instance: alone}
+            exp_annotations:
+              summary: The community of alone has no standby.
+              description: "`dcnr standby INVITE` on another member's machine keeps the model answering without the store."
+
   - name: a store is full if it refuses a session's objects, or if its disk has no space
     interval: 1m
     input_series:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -72,8 +73,8 @@ class Network:
         self.known.offer(self.known.following(charters))
         return self.known.current.version
 
-    def mirrored(self, part: str) -> None:
-        """It has no mirror."""
+    def status(self, mirrored: str) -> SimpleNamespace:
+        return SimpleNamespace(mirror=(), standbys=())
 
 
 @pytest.fixture

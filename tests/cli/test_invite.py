@@ -28,7 +28,7 @@ def test_an_invite_is_revoked_by_itself_or_by_its_id(monkeypatch: pytest.MonkeyP
         yield SimpleNamespace(
             revoke_invite=lambda invite, members: revoked.append((invite, members)),
             invites=lambda _invite: m.InviteList(unix_s=0.0, invites=(known,)),
-            mirrored=lambda _part: mirror,
+            status=lambda _part: SimpleNamespace(mirror=(mirror,) if mirror else (), standbys=()),
         )
 
     monkeypatch.setattr("dcnr.cli.invite.open_client", client)

@@ -318,3 +318,19 @@ def test_the_containers_run_commands_that_exist() -> None:
     sent = re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
     assert set(" ".join(copied).split()) == set(sent)
     assert all((ROOT / name).exists() for name in sent)
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.usefixtures("_no_service_stays")
+def test_a_founder_is_advised_once_and_a_standby_is_a_service() -> None:
+    founder = "service", "install", "orchestrator", "--listen", "127.0.0.1:0", "--commands", "127.0.0.1:0"
+    assert ["dcnr identity backup" in run(*founder) for _ in range(2)] == [True, False]
+    invite = json.loads(run("invite", "--json"))["invite"]
+    told = run(
+        "service", "install", "standby", invite, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--disk", "1G"
+    )
+    assert "service standby runs" in told
+    run(*told.rpartition(" dcnr ")[2].split())
+    until(lambda: "has a copy to serve from" in run("service", "logs", "standby"))
+    run("service", "restart", "standby")
+    until(lambda: "behind, serving copy" in run("status"))

@@ -20,6 +20,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.charter import LISTS, charter_values, print_changes, print_charter, say_next
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
+from dcnr.cli.show.standbys import FOUNDER_ADVICE
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
@@ -150,7 +151,7 @@ def new(
     path = write_new(output or Path("charter.json"), draft)
     print_charter(draft)
     say_next(draft, path)
-    warn("You govern with your key. Keep a copy elsewhere:  dcnr identity backup FILE")
+    warn(FOUNDER_ADVICE)
 
 
 @app.command("propose")

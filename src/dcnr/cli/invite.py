@@ -16,6 +16,7 @@ from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
+from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, DAYS, Operator
 from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
@@ -72,7 +73,10 @@ def invite(
             net.revoke_invite(created.invite, False)
             raise
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
-    issued = Invite(community=created.community, addresses=given or created.addresses, join_key=created.join_key)
+        warn_of(reachability_warnings(status := net.status()))
+    standbys = [address for standby in status.standbys for address in standby.direct]
+    addresses = tuple(dict.fromkeys((*(given or created.addresses), *standbys)))
+    issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:
         print_json({"invite": text, "id": created.invite, "uses": uses, "days": days, "trusted": trusted})
@@ -106,7 +110,7 @@ def invite(
             "warning: an orchestrator that listens on 0.0.0.0 keeps its loopback address for local commands, and nobody can join "
             "there. Leave out --address, also for a PNode on this machine"
         )
-    elif all(map(is_private, issued.addresses)):
+    elif all(is_private(address) for address in addresses if address not in standbys):
         port = issued.addresses[0].rpartition(":")[2]
         warn(
             f"Only machines in your local network can use it. For others, start the orchestrator with --upnp (its log says why if "

@@ -11,9 +11,10 @@ from dcnr.cli.connection import leave_note
 from dcnr.cli.flags import headings
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
 from dcnr.cli.options import ORCHESTRATOR, InsecureOption, MirrorOption, StoreOption, TablesFromOption, UpnpOption
+from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.roles.state import state_folder
-from dcnr.system.addresses import parse_hosts, parse_listen
+from dcnr.system.addresses import is_local, parse_hosts, parse_listen
 
 
 @headings(
@@ -64,6 +65,12 @@ def orchestrator(
             "--bootstrap of an orchestrator is not supported in this version: orchestrators with the same --store find each other there"
         )
     home = home or state_folder() / "orchestrator"
+
+    def ready(address: str) -> None:
+        leave_note(address, home)
+        if serves_community(listen, charter, commands, insecure):
+            advise_founder(home)
+
     run_orchestrator(
         listen=parse_listen(listen),
         home=home,
@@ -75,8 +82,13 @@ def orchestrator(
         commands="" if commands is None else parse_commands(commands),
         upnp=upnp,
         metrics=open_metrics(metrics, home, metrics_key_file),
-        ready=lambda address: leave_note(address, home),
+        ready=ready,
     )
+
+
+def serves_community(listen: str, charter: Path | None, commands: str | None, insecure: bool) -> bool:
+    """Whether an orchestrator with these options founds a community, or continues one."""
+    return not insecure and bool(charter or commands or not is_local(parse_listen(listen)))
 
 
 def read_charters(path: Path | None) -> tuple[bytes, ...]:

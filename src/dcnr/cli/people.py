@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Annotated
+from urllib.parse import urlencode
 
 import typer
 
@@ -11,6 +12,7 @@ from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, warn
+from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
 
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
@@ -43,18 +45,26 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
     with open_client(network) as net:
         new = net.add_person(name, renew=renew)
         base = url or new.url or _DEFAULT_URL
-        link = f"{base}/#key={new.key}"
+        standbys = [standby for standby in new.standby_urls if standby != base]
+        # The key comes first, where the pages of older gateways expect it.
+        link = f"{base}/#{urlencode([('key', new.key), *(('standby', each) for each in standbys)], safe=':/')}"
+        others = [f"{standby}/#key={new.key}" for standby in standbys]
         if json:
-            print_json({"name": new.name, "link": link, "key": new.key, "base_url": f"{base}/v1"})
-            return
-        print_fields({"link": link, "API key": new.key, "base URL": f"{base}/v1"})
-        warn(f"Send the link to {new.name} alone: whoever has it can act as this person.")
-        if not (url or new.url):
+            fields = {"name": new.name, "link": link, "key": new.key, "base_url": f"{base}/v1"}
+            print_json(fields | {"standby_links": others})
+        else:
+            spare = {f"standby link {number}": other for number, other in enumerate(others, 1)}
+            print_fields({"link": link, **spare, "API key": new.key, "base URL": f"{base}/v1"})
             warn(
-                "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
+                f"Send the link{'s' * bool(others)} to {new.name} alone: whoever has {'one' if others else 'it'} can act as this person."
             )
-        warn_of_plain_http(base)
-        tell_mirrored(net, "people")
+            if not (url or new.url):
+                warn(
+                    "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
+                )
+            warn_of_plain_http(base)
+        if status := tell_mirrored(net, "people"):
+            warn_of(reachability_warnings(status))
 
 
 @app.command("list")

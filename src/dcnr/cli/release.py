@@ -163,7 +163,7 @@ def promote(
         with progress_bar() as progress:
             promoted = net.promote(source, name, progress)
         print_result(json, release_facts(promoted), _is_current(promoted))
-        tell_mirrored(net, "work")
+        tell_mirrored(net, "current")
 
 
 def rollback(
@@ -178,12 +178,13 @@ def rollback(
     """Make a model's previous release current again. If there is none, return to the release from which the current one was trained."""
     with open_client(network) as net:
         current = net.roll_back(model, force=force)
-    if json:
-        print_json({"network_name": model, "current": None if current is None else release_facts(current)})
-    elif current is None:
-        say(f"{model} has no current release: there was none before")
-    else:
-        say(f"{_is_current(current)} again")
+        if json:
+            print_json({"network_name": model, "current": None if current is None else release_facts(current)})
+        elif current is None:
+            say(f"{model} has no current release: there was none before")
+        else:
+            say(f"{_is_current(current)} again")
+        tell_mirrored(net, "current")
 
 
 def delete(

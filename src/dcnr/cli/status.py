@@ -7,6 +7,7 @@ from dataclasses import asdict
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show import standbys
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, size
 from dcnr.errors import Unavailable
@@ -15,7 +16,7 @@ from dcnr.errors import Unavailable
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show the orchestrator's state, and why sessions wait.
 
-    Also shows the addresses of the other orchestrators on its store.
+    Also shows the addresses of the other orchestrators on its store, and the state of each standby.
     """
     from dcnr.client.requests import ENDED_STATES
     from dcnr.membership.names import Names
@@ -38,21 +39,31 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         "resident_bytes": now.resident_bytes,
         "others": now.others,
         "problems": problems,
+        "is_standby": now.is_standby,
+        "waits_for": now.waits_for,
+        "standbys": [
+            {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
+            for one in now.standbys
+        ],
+        "warnings": standbys.warnings(now),
     }
     if json:
         print_json(fields)
     else:
         print_fields(
             {
-                "orchestrator": now.descriptor.peer[:12],
+                "orchestrator": now.descriptor.peer[:12] + ", a standby" * now.is_standby,
                 "addresses": " ".join(now.descriptor.addresses),
                 "up for": duration(now.uptime_s),
                 "pnodes": now.nodes,
-                "sessions": f"{now.sessions}, {now.sessions_running} running",
+                "sessions": "at the store" if now.is_standby else f"{now.sessions}, {now.sessions_running} running",
                 "store": now.store,
                 "memory": size(now.resident_bytes),
             }
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
             | ({"others": " ".join(now.others)} if now.others else {})
+            | ({"waits for": now.waits_for} if now.waits_for else {})
+            | {f"standby {one.peer[:12]}": standbys.described(one) for one in now.standbys}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
+        standbys.warn_of(standbys.warnings(now))

@@ -14,6 +14,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, print_table, say, warn
 from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
 
@@ -114,7 +115,8 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
             _refuse(subject_id, others)
         operator.certify(subject_id, 0)
         others = _operators_of(subject_id, net.nodes(), net.certificates().certificates)
-    say(f"{_name(subject_id)} not trusted by you any more")
+        say(f"{_name(subject_id)} not trusted by you any more")
+        tell_mirrored(net, "community")
     for other in others:
         warn(f"Operator {other} still certifies this.")
 

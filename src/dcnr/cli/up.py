@@ -29,6 +29,7 @@ from dcnr.cli.metrics import metrics_of_children
 from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
+from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.platform import machine, processes
 from dcnr.roles.state import state_folder
@@ -221,6 +222,8 @@ def up(
     folder.mkdir(parents=True, exist_ok=True)
     if exposure is not None:
         open_keys(exposure.url(exposure.listen), key_file)
+    if charter is not None or not loopback:
+        advise_founder(folder)
     if detach:
         detach_network(context)
         if exposure is not None:

@@ -27,6 +27,8 @@ class PersonalKey:
     key: str
     url: str
     """The address of the network's gateway; '' = none has announced itself."""
+    standby_urls: tuple[str, ...] = ()
+    """The addresses of the standbys' gateways, at which the key works too."""
 
 
 class PeopleRequests(ReleaseRequests):
@@ -37,7 +39,7 @@ class PeopleRequests(ReleaseRequests):
         key = KEY_PREFIX + secrets.token_hex(_KEY_BYTES)
         request = m.ChangePerson(action="renew" if renew else "add", name=name, key_sha256=key_sha256(key))
         reply = await self.expect(request, m.PersonList)
-        return PersonalKey(name=reply.people[0].name, key=key, url=reply.url)
+        return PersonalKey(name=reply.people[0].name, key=key, url=reply.url, standby_urls=reply.standby_urls)
 
     async def people(self) -> tuple[m.PersonInfo, ...]:
         """All people, in the order in which they were added."""

@@ -134,15 +134,17 @@ class Requests:
         """The certificates that the community's operators have issued for PNodes."""
         return await self.expect(m.ListCertificates(), m.CertificateList)
 
-    async def status(self) -> m.Status:
-        return await self.expect(m.GetStatus(), m.Status)
+    async def status(self, mirrored: str = "") -> m.Status:
+        """The orchestrator's state. With ``mirrored``, it first waits a few seconds until the mirror and the standbys have that part of the
+        store: ``community``, ``people``, ``current`` or ``work``. Those of its ``standbys`` that have it are then ``confirmed``."""
+        return await self.expect(m.GetStatus(mirrored=mirrored), m.Status)
 
     async def mirrored(self, part: str = "work") -> m.MirrorState | None:
         """Waits a few seconds for the mirror to catch up with one ``part`` of the store, ``work``, ``community`` or ``people``.
 
         Returns the mirror's state, whose lag is then 0 s; ``None`` = there is no mirror.
         """
-        return next(iter((await self.expect(m.GetStatus(mirrored=part), m.Status)).mirror), None)
+        return next(iter((await self.status(part)).mirror), None)
 
     async def recall(self, session: str, objects: Sequence[str]) -> int:
         """Ask PNodes to upload a session's VNode states (by hash) to the store again. Returns how many were asked; does not wait."""

@@ -221,7 +221,7 @@ async def serve_store(
     if options.metrics is not None:
         from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 
-        measured = OrchestratorMetrics(machine, sink, plain, mirror, standbys)
+        measured = OrchestratorMetrics(machine, sink, plain, mirror, standbys.states if standbys else None)
         sink, scraped = measured.counters, options.metrics.serving(measured.collect)
     stop_on_signals(driver)
     announce_ready(hub)

@@ -180,7 +180,7 @@ class StandbyProcess:
         if self._options.metrics is not None:
             from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 
-            measured = OrchestratorMetrics(machine, sink, mirror, None, follower.standbys)
+            measured = OrchestratorMetrics(machine, sink, mirror, None, lambda: (follower.state(), *follower.others()))
             sink, scraped = measured.counters, self._options.metrics.serving(measured.collect)
         stop_on_signals(driver)
         listens(hub.commands)

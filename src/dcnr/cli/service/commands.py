@@ -1,4 +1,4 @@
-"""``dcnr service``: a PNode, an orchestrator or a gateway that runs in the background and starts with the machine."""
+"""``dcnr service``: a PNode, an orchestrator, a gateway or a standby that runs in the background and starts with the machine."""
 
 from __future__ import annotations
 
@@ -11,21 +11,24 @@ import typer
 
 from dcnr.cli import layers
 from dcnr.cli.gateway import open_keys
+from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption
+from dcnr.cli.orchestrator import serves_community
 from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.output import print_json, print_table, say, warn
+from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import UnknownName, UsageError
 from dcnr.platform import processes
 
 if TYPE_CHECKING:
     from dcnr.cli.service.definition import Service
 
-COMMANDS = ("join", "pnode", "orchestrator", "gateway")
+COMMANDS = ("join", "pnode", "orchestrator", "gateway", "standby")
 NameArgument = Annotated[
     str, typer.Argument(help="The service, as `dcnr service status` names it. Not needed if there is only one.")
 ]
 
-app = typer.Typer(help="Run a PNode, orchestrator or gateway in the background.", no_args_is_help=True)
+app = typer.Typer(help="Run a PNode, orchestrator, gateway or standby in the background.", no_args_is_help=True)
 
 
 @app.command("install", context_settings={"ignore_unknown_options": True})
@@ -58,11 +61,20 @@ def install(
     service = define(parsed, lifecycle.choose_manager(system))
     if processes.is_root() and service.manager != "task-scheduler":
         warn("warning: the service runs as root. An account without privileges is safer")
+    if name == "orchestrator" and serves_community(
+        *map(parsed.params.get, ("listen", "charter", "commands", "insecure"))
+    ):
+        advise_founder(Path(service.home))
     warn(f"starting `dcnr {name}`")
     lifecycle.install(service)
     say(f"service {service.name} runs ({service.manager}), with home {service.home}")
     say(lifecycle.MANAGERS[service.manager].persist())
     say("`dcnr service logs` shows what it does, and `dcnr service uninstall` ends it.")
+    if name == "standby":
+        key = open_identity(Path(service.home) / "key").key.hex()
+        say(
+            f"It copies the store once the charter names it. For that, a governor runs:  dcnr charter propose --add-standby {key}"
+        )
 
 
 def _prepare_secrets(values: dict[str, Any]) -> None:

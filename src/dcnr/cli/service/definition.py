@@ -15,7 +15,7 @@ from dcnr.platform import files
 from dcnr.roles.state import state_folder
 from dcnr.runtime.durable import read_file, replacing
 
-HOMES = {"join": "joined", "pnode": "pnode", "orchestrator": "orchestrator", "gateway": "gateway", "up": "up"}
+HOMES = {"join": "joined"} | {name: name for name in ("pnode", "orchestrator", "gateway", "standby", "up")}
 """The commands that can be services, each with the name of its default home in the state folder."""
 THIS_VERSION = (sys.executable, "-P", "-m", "dcnr.cli.main")
 """Command line that starts the version of DCNR that runs now, also after an upgrade."""

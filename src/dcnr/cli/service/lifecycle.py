@@ -116,6 +116,7 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
     """Whether the process ``pid`` or a descendant has its home, no longer needs an invite, and listens for requests."""
     import psutil
 
+    from dcnr.membership.community import COMMUNITY
     from dcnr.roles.joining import is_member
 
     home = Path(service.home)
@@ -126,7 +127,8 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
             return any(note.pid in processes for note in running_networks())
         if (process := processes.get(named_user(home))) is None:
             return False
-        if any(word == "--lan" or is_invite(word) for word in service.arguments) and not is_member(home):
+        joined = (home / COMMUNITY).exists() if service.command == "standby" else is_member(home)
+        if any(word == "--lan" or is_invite(word) for word in service.arguments) and not joined:
             return False
         listens = any(one.status == psutil.CONN_LISTEN for one in process.net_connections())
         return listens or (service.is_pnode and waited_s > _PNODE_SETTLED_S)

@@ -1,16 +1,16 @@
-"""Messages about the replication lag of a store's mirror."""
+"""Messages about the replication lag of a store's mirror and standbys."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dcnr.cli.show.output import duration, printable, warn
+from dcnr.cli.show.standbys import described
 from dcnr.errors import Unavailable
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.protocol.messages import MirrorState
+    from dcnr.protocol.messages import MirrorState, Status
 
 
 def lag(state: MirrorState) -> str:
@@ -18,11 +18,21 @@ def lag(state: MirrorState) -> str:
     return printable(f"{behind}: {state.problem}" if state.problem else behind)
 
 
-def tell_mirrored(net: Client, part: str) -> None:
-    """After a change that a user has asked for, say whether it would survive the loss of the store. Nothing is said without a mirror."""
-    with suppress(Unavailable):  # The change was made, whether or not the orchestrator still answers.
-        state = net.mirrored(part)
-        if state is not None and state.behind_s == 0:
-            warn("the mirror has it")
-        elif state is not None:
-            warn(f"the mirror does not have it yet, and is {lag(state)}. `dcnr status` shows when it has caught up")
+def tell_mirrored(net: Client, part: str) -> Status | None:
+    """After a change that a user has asked for, says whether the mirror and the standbys have it. Returns the network's status, if any."""
+    try:
+        status = net.status(part)
+    except Unavailable:
+        warn(
+            "the change was made, but the orchestrator has not said whether a mirror or standby has it: see `dcnr status`"
+        )
+        return None
+    for state in status.mirror:
+        later = f"does not have it yet, and is {lag(state)}. `dcnr status` shows when it has caught up"
+        warn(f"the mirror {'has it' if state.behind_s == 0 else later}")
+    lacking = [standby for standby in status.standbys if not standby.confirmed]
+    for standby in lacking:
+        warn(f"standby {standby.peer[:12]} does not have it yet, and would serve without it ({described(standby)})")
+    if status.standbys and not lacking:
+        warn("every standby has it")
+    return status

@@ -1,11 +1,11 @@
-"""The metrics of an orchestrator: its counters, and gauges of its sessions, PNodes, store and mirror."""
+"""The metrics of an orchestrator: its counters, and gauges of its sessions, PNodes, store, mirror and standbys."""
 
 from __future__ import annotations
 
 import asyncio
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,12 +16,12 @@ from dcnr.client.dashboard.machines import STATES, state_of
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.overview import Overview
 from dcnr.orchestrator.phase import Phase
+from dcnr.protocol.messages import StandbyState
 from dcnr.roles.metrics.endpoint import by_state
 from dcnr.roles.metrics.events import EventCounters
 from dcnr.runtime.ports import EventSink, Store
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror.mirror import Mirror
-from dcnr.store.standby.reports import Standbys
 
 _DISK_PATIENCE_S = 1.0
 """Time for which a scrape waits for the size of the store's disk. A network file system may never answer."""
@@ -34,6 +34,12 @@ _SESSION_GAUGES = {
     "validation_loss": ("dcnr_session_validation_loss", "Newest validation loss."),
 }
 """Name and description of the gauge for each field of :class:`~dcnr.orchestrator.overview.SessionProgress`."""
+_STANDBY_GAUGES = {
+    "behind_s": ("dcnr_standby_lag_seconds", "Age of the newest complete state of a standby's mirror."),
+    "age_s": ("dcnr_standby_copy_age_seconds", "Age of a standby's copy of what serving needs."),
+    "waiting": ("dcnr_standby_queued", "Entries that a standby has yet to deliver to the store."),
+}
+"""The same for :class:`~dcnr.protocol.standby.StandbyState`."""
 
 
 class OrchestratorMetrics:
@@ -45,7 +51,7 @@ class OrchestratorMetrics:
         sink: EventSink,
         store: Store,
         mirror: Mirror | None,
-        standbys: Standbys | None = None,
+        standbys: Callable[[], Sequence[StandbyState]] | None = None,
     ) -> None:
         self._machine, self._mirror, self._standbys = machine, mirror, standbys
         self.counters = EventCounters(sink)
@@ -66,6 +72,7 @@ class OrchestratorMetrics:
             by_state("dcnr_pnodes", "PNodes that this orchestrator knows.", STATES, states),
             *disk,
             *self._replication(),
+            *self._standby_gauges(),
         ]
 
     async def _disk(self) -> list[Metric]:
@@ -85,6 +92,17 @@ class OrchestratorMetrics:
         lag_s = state.behind_s if state.behind_s >= 0 else time.monotonic() - self._started_at
         yield GaugeMetricFamily("dcnr_mirror_lag_seconds", "Age of the newest complete state of the mirror.", lag_s)
         yield CounterMetricFamily("dcnr_mirror_copied_bytes", "Bytes copied to the mirror.", state.copied_bytes)
+
+    def _standby_gauges(self) -> Iterator[Metric]:
+        if self._standbys is None:
+            return
+        states, uptime_s = self._standbys(), time.monotonic() - self._started_at
+        yield GaugeMetricFamily("dcnr_standbys", "Standbys that the charter names.", len(states))
+        for field, (name, description) in _STANDBY_GAUGES.items():
+            family = GaugeMetricFamily(name, description, labels=("standby",))
+            for state in states:  # As for the mirror, an unknown time is at least this process's uptime.
+                family.add_metric((state.peer[:12],), value if (value := getattr(state, field)) >= 0 else uptime_s)
+            yield family
 
 
 def _sessions_and_store(overview: Overview) -> Iterator[Metric]:
