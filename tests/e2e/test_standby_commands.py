@@ -177,8 +177,16 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
     standby.kill()
     standby = club.start_standby("standby")
     until(lambda: any("differ from those of others" in node.idle for node in call(standby, m.ListNodes()).nodes))
+    (finding,) = (json.loads(file.read_bytes()) for file in findings.glob("*"))
+    standby.kill()
     club.start_founder()
+    until(lambda: call(club.founder, m.GetStatus()).nodes == 3)
+    unproven = finding | {"receipts": [finding["receipts"][0], *finding["receipts"][1:2] * 2]}
+    call(club.founder, m.DeliverQueue(entries=(json.dumps(unproven).encode(), b"damaged")))
+    assert not any(node.quarantine for node in call(club.founder, m.ListNodes()).nodes)
+    club.start_standby("standby")
     until(lambda: not list(findings.glob("*")))
+    call(club.founder, m.DeliverQueue(entries=(json.dumps(finding).encode(),)))
     credit = {one.peer: one.quarantines for one in call(club.founder, m.ListCredit(entries=False)).credits}
     assert credit[liar.peer] == 1
     (description,) = (club.founder.home / "store" / "community" / "evidence").glob("*/*.json")

@@ -1,0 +1,48 @@
+"""What the key of a standby permits."""
+
+from dataclasses import replace
+
+import pytest
+
+from dcnr.errors import Refused
+from dcnr.ids import PeerId
+from dcnr.membership.community import MEMBER, STANDBY, Caller, admit
+from dcnr.membership.identity import peer_of
+from dcnr.runtime.keys import PrivateKey
+from tests.pnode.lab import SESSION
+from tests.pnode.test_authority import acquired
+from tests.transport.community import CHARTER, ORCHESTRATOR, PRODUCER, STRANGER, community
+
+KEY = PrivateKey(b"s" * 32)
+COMMUNITY = community(replace(CHARTER, standbys=(KEY.key.hex(),)))
+
+
+def caller(key, admitted_by=None):
+    peer = peer_of(key.key)
+    admissions = [admit(admitted_by, COMMUNITY.id, peer, key.key, "invite")] if admitted_by else []
+    return Caller(peer=peer, key=key.key, roles=COMMUNITY.roles(peer, key.key, admissions))
+
+
+@pytest.mark.parametrize("call", ["ListStore", "ReadStore", "DeliverQueue", "ReportStandby"])
+def test_only_a_standby_reads_the_store_and_delivers_a_queue(call):
+    COMMUNITY.check_call(caller(KEY), call)
+    for other in (caller(STRANGER, admitted_by=ORCHESTRATOR), caller(PRODUCER)):
+        with pytest.raises(Refused, match="is for standbys"):
+            COMMUNITY.check_call(other, call)
+
+
+@pytest.mark.parametrize("call", ["CreateSession", "PromoteSession", "CreateInvite", "BlockPeer", "ChangePerson"])
+def test_a_standby_decides_nothing(call):
+    with pytest.raises(Refused):
+        COMMUNITY.check_call(caller(KEY), call)
+
+
+def test_the_signature_of_a_standby_admits_nobody_and_proves_no_epoch():
+    assert caller(KEY).roles == {MEMBER, STANDBY}
+    assert not caller(STRANGER, admitted_by=KEY).roles
+    assert COMMUNITY.commands(acquired(1, ORCHESTRATOR), SESSION, 1)
+    assert not COMMUNITY.commands(acquired(1, KEY), SESSION, 1)
+
+
+def test_a_standby_cannot_take_an_id_by_which_pnodes_would_not_know_it():
+    assert not COMMUNITY.roles(PeerId("a" * 32), KEY.key, ())
