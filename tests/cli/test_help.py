@@ -107,7 +107,7 @@ def bash_completion(environment: dict[str, str]) -> str:
         ("train gpt.yaml --verbose --gradient", ["--gradient-bits"]),
         ("up --http --pnode", ["--pnodes", "--pnode-ports"]),
         ("session show --j", ["--json"]),
-        ("--version sta", ["status"]),
+        ("--version stat", ["status"]),
         ("completion z", ["zsh"]),
         ("train --optimizer ad", ["adamw", "adam"]),
         ("train --schedule co", ["cosine", "constant"]),

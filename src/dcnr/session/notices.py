@@ -179,6 +179,7 @@ NOTICES: Mapping[str, Notice] = {
     "charter_refused": Notice(WARNING, "a charter is refused: {reason}"),
     "charter_fork": Notice(ERROR, "two versions of the charter compete: {reason}"),
     "ledger_entry_refused": Notice(WARNING, "entry {number} of the ledger is refused: {reason}"),
+    "queued_entry_refused": Notice(WARNING, "an entry of a standby's queue is refused: {reason}"),
     # releases and inference
     "release_promoted": Notice(INFO, "release {release} is promoted[ for model {model}]", "model_name"),
     "release_rolled_back": Notice(INFO, "release {release} is rolled back[ for model {model}]", "model_name release_name"),

@@ -6,7 +6,6 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from operator import attrgetter
 from typing import Any
 
 from dcnr.errors import NoCapacity, StoreUnavailable, UnknownName
@@ -51,7 +50,7 @@ class QueuedSubmissions(StoredSubmissions):
         self._entries, state = entries, await self.fresh()
         retracted = {key.rpartition("/")[2] for key in keys if key.startswith(queue_key(RETRACT, ""))}
         waiting = (one for one in entries.values() if state.awaits(one.id) and one.id not in retracted)
-        return sorted(waiting, key=attrgetter("unix_s", "id")), retracted, state
+        return sorted(waiting, key=lambda one: (one.unix_s, one.id)), retracted, state
 
     async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
         check_batch(len(serialized), sum(map(len, serialized)))

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import cycle, groupby
-from operator import itemgetter
 from typing import Any
 
 from dcnr.errors import Unavailable, UnknownName, UsageError
@@ -115,7 +114,10 @@ class People:
         for entry in entries:
             if entry["do"] == RETRACT:
                 await self._submissions.retract(entry["person"], entry["id"])
-        request = itemgetter("unix_s", "person")
+
+        def request(entry: Mapping[str, Any]) -> tuple[float, str]:
+            return entry["unix_s"], entry["person"]
+
         for (unix_s, person), batch in groupby(
             sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
         ):
