@@ -28,7 +28,7 @@ NameArgument = Annotated[
     str, typer.Argument(help="The service, as `dcnr service status` names it. Not needed if there is only one.")
 ]
 
-app = typer.Typer(help="Run a PNode, orchestrator, gateway or standby in the background.", no_args_is_help=True)
+app = typer.Typer(help="Run a PNode, orchestrator, gateway or standby as a service.", no_args_is_help=True)
 
 
 @app.command("install", context_settings={"ignore_unknown_options": True})
