@@ -114,6 +114,7 @@ def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(k
     assert not untouched
 
 
+@pytest.mark.portable
 def test_the_snapshot_format_changes_with_the_effect_of_entries():
     """A version that understands more entries must ignore older snapshots. If this fails, raise ``SNAPSHOT_FORMAT`` unless every log still
     gives the same rows, and update the hash."""
