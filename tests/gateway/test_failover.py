@@ -40,6 +40,9 @@ class Orchestrator:
         )
         return m.PersonList(people=(ada,), url="")
 
+    async def document(self, message):
+        raise Unavailable("review waits for the store")
+
 
 def certified(home):
     """Makes a gateway's certificate with the guide's command, and appends it to those that the proxy trusts."""
@@ -116,6 +119,15 @@ async def test_a_gateway_without_an_orchestrator_is_passed_over(proxy, language,
         while language == "caddyfile" and answered == 503:  # Until its first health check has ended.
             answered = await answer(session)
         assert answered == "first"
+
+
+@PROXIES
+@pytest.mark.trial(long=True)
+async def test_a_client_learns_why_every_standby_refuses(proxy, language, tmp_path):
+    async with one_name(proxy, language, tmp_path, f"127.0.0.1:{free_port()}") as (session, _, _):
+        for _ in range(3):  # After the first request, nginx skips the founder.
+            async with session.post("/api/v1/review", json={}, headers=ADA) as response:
+                assert (response.status, "review waits" in await response.text()) == (503, True)
 
 
 async def _founder(home):
