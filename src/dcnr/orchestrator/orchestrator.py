@@ -229,6 +229,8 @@ class OrchestratorMachine:
             case LinkUp(peer=peer):
                 self._tracker.forget(peer)
                 self._pnodes.link_up(event)
+                if event.role == "orchestrator":
+                    self._succession.tell_standbys()
             case LinkDown(peer=peer):
                 self._tracker.forget(peer)
                 self._pnodes.link_down(peer)
@@ -332,6 +334,8 @@ class OrchestratorMachine:
         if node is None or node.descriptor.incarnation != event.incarnation:
             if isinstance(message, m.TensorFrame) and message.tensor.handle != 0:
                 self._effects.out.append(Release(handles=(message.tensor.handle,)))
+            if isinstance(message, m.CommunityNews) and self._admissions is not None:
+                self._admissions.heard(peer, message)
             return
         node.pulse.heard(self._effects.now, self.limits)
         if isinstance(message, m.TensorFrame):

@@ -59,6 +59,7 @@ class Succession:
 
     def charter_changed(self) -> None:
         """Exits if a standby has taken over in place of this store."""
+        self.tell_standbys()
         community, signer = self._effects.community, self._effects.signer
         if (
             community is not None
@@ -69,6 +70,13 @@ class Succession:
                 f"store {self._store} is not written any more, because a standby has taken over, by {version} of the charter. "
                 "`dcnr join INVITE` and `dcnr standby INVITE`, with a new home, let this machine take part again"
             )
+
+    def tell_standbys(self) -> None:
+        """Sends the charters to the linked standbys after a takeover. One may have taken over too, and only a link's dialer sees charters."""
+        community = self._effects.community
+        if community is not None and any(one.charter.takeover for one in community.charters.versions):
+            for peer in community.standbys:
+                self._effects.send(peer, m.CommunityNews(charters=community.charters.envelopes, blocked=(), revoked=()))
 
     def end(self, reason: str = "") -> None:
         """Exits because a copy has replaced this store, after noting that in the store for later starts, if possible."""

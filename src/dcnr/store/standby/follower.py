@@ -103,6 +103,8 @@ class Follower:
     unix_s: Callable[[], float]
     diverged: str = ""
     """Why the store that answers is not followed: it lacks history that this standby has."""
+    foreign: str = ""
+    """Why the store that answers is not followed: this standby's charter names another, as after two takeovers."""
 
     def __post_init__(self) -> None:
         self._links: dict[str, StoreLink] = {}
@@ -137,11 +139,12 @@ class Follower:
             await connection.close()
 
     def state(self) -> m.StandbyState:
-        state = replace(self.host.own_state(), waiting=self._waiting, problem=self.diverged, silent_s=0.0)
+        problem = self.diverged or (self.foreign if self.link is None else "")
+        state = replace(self.host.own_state(), waiting=self._waiting, problem=problem, silent_s=0.0)
         if self._replication is None:
             return state
         copied = self._replication.state()
-        return replace(state, behind_s=copied.behind_s, problem=self.diverged or copied.problem)
+        return replace(state, behind_s=copied.behind_s, problem=problem or copied.problem)
 
     def others(self) -> list[m.StandbyState]:
         return [state for state in self.standbys.states() if state.peer != self.peer]
@@ -202,7 +205,11 @@ class Follower:
     async def _adopt(self, address: str, reply: m.StandbyReported, link: StoreLink) -> None:
         """Accepts the store at an address as the one to follow. Raises :class:`Refused` if it is not."""
         if not self.host.is_orchestrator(address):
-            raise Refused(f"the charter does not name the orchestrator at {address}")
+            self.foreign = (
+                f"this standby's charter does not name the orchestrator at {address}. If two standbys have taken over, "
+                "`dcnr charter propose` there writes the version that ends the fork"
+            )
+            raise Refused(self.foreign)
         if self.source is None:
             self.source = await history.claim(self.mirror, address, reply.stores)
             self._claimed.set()
@@ -221,7 +228,7 @@ class Follower:
                 self.host.tell(f"{reason}. To copy that store, end this standby and delete {self.mirror.url}")
             self.diverged = reason
             raise Refused(reason)
-        self._links[address], self.diverged = link, ""
+        self._links[address], self.diverged, self.foreign = link, "", ""
 
     def _publish(self) -> None:
         (self._linked.set if self._links else self._linked.clear)()
