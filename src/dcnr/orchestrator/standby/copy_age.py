@@ -37,8 +37,14 @@ class CopyAge:
         """The age; infinite if the copy was never complete."""
         self.unknown = False
         """Whether the wall clock is earlier than before the restart, so that the time in between is unknown."""
+        self._offset_s = math.inf
+        """The wall clock minus the monotonic clock, which grows when the machine sleeps."""
+        self._woke_at = -math.inf
 
     def advance(self, now: Instant, unix_s: float) -> None:
+        if unix_s - now > self._offset_s + _STEP_S:
+            self._woke_at = now
+        self._offset_s = unix_s - now
         if self.seconds == math.inf:
             return
         if self._saved_at is None:
@@ -51,6 +57,8 @@ class CopyAge:
 
     def copied(self, now: Instant, unix_s: float, store: str, age_s: float) -> None:
         """Records a complete copy that is ``age_s`` old. Call :meth:`advance` first."""
+        if now - age_s < self._woke_at:  # The monotonic clock has measured that age, so it lacks the sleep.
+            return
         gain_s, self.seconds = self.seconds - age_s, min(self.seconds, age_s)
         if gain_s > _SAVE_S or self.unknown:
             self._store, self.seconds, self.unknown = store, age_s, False
