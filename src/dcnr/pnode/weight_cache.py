@@ -220,16 +220,18 @@ class WeightCache:
                 done = m.PieceFetched(sha256=order.sha256, offset=order.offset, source=order.source)
                 self._out.append(Send(peer=peer, message=done))
             return
+        source = order.source or peer
         if (running := partial_object.running.get(order.offset)) is not None:
-            if running[1] == order.source:
+            from_awaited_store = any(need.peer == running[1] and need.wanted() for need in self._waiting)
+            if running[1] == source or (from_awaited_store and not order.source):
                 return
             self._stop(running[0])
         id = self._ids.next()
-        partial_object.running[order.offset] = id, order.source
+        partial_object.running[order.offset] = id, source
         self._transfers[id] = partial(self._fetched, order)
         effect = GetPiece(
             id=id,
-            peer=order.source or peer,
+            peer=source,
             address=",".join(order.addresses),
             token=order.token,
             sha256=order.sha256,

@@ -253,6 +253,10 @@ class LocalReplicas:
             self._announce()
         elif not model.failed:
             model.message = message
+            # A standby's first order says that the store is away, although a frozen one keeps its link.
+            source_lost = model.source not in self._links.orchestrators() or (standby and peer not in model.leases)
+            if source_lost and peer != model.source and not (model.started or model.ending):
+                self._start(peer, model)
         if peer == model.source and model.status.state == "loading":
             model.read = next((state.token for state in message.states), "")
         model.leases[peer] = Instant(now + message.time_to_live_s)
