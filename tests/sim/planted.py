@@ -37,6 +37,7 @@ CLIENTS, HOSTING, EVALUATION = (
     "dcnr.orchestrator.steps.hosting",
     "dcnr.orchestrator.inference.evaluation",
 )
+STANDBYS = "standbys"
 
 # Not here: to lose patience with an owner too early breaks nothing (tests/orchestrator/test_leases.py counts its lease), and
 # that what was taken over leaves its room to nobody shows in too few seeds (tests/orchestrator/test_trouble.py).
@@ -45,16 +46,16 @@ CLIENTS, HOSTING, EVALUATION = (
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Planted:
     """``invariants``: those that may be the first to see it. ``occasion``: changes the scenarios of all seeds so that it is likely;
-    ``None`` = the scenarios in which the store is lost."""
+    ``None`` = the scenarios in which the store is lost; :data:`STANDBYS` = those with standbys."""
 
     name: str
     patch: Patch
     invariants: frozenset[str]
-    occasion: o.Occasion | None
+    occasion: o.Occasion | str | None
 
 
 def _bug(
-    name: str, module: str, old: str, new: str, *invariants: str, occasion: o.Occasion | None = o.any_seed
+    name: str, module: str, old: str, new: str, *invariants: str, occasion: o.Occasion | str | None = o.any_seed
 ) -> Planted:
     patch = Patch(module=module, old=old, new=new)
     return Planted(name=name, patch=patch, invariants=frozenset(invariants), occasion=occasion)
@@ -638,5 +639,37 @@ PLANTED = (
         "in ():",
         "OneHistory",
         occasion=None,
+    ),
+    _bug(
+        "a queue that is delivered again is appended again",
+        "dcnr.orchestrator.people.submissions",
+        "state.deliver(person, logged, unix_s))",
+        "{'do': 'submit', 'person': person, 'unix_s': unix_s, 'texts': [[id, True] for id in queued]})",
+        "AppendOnce",
+        occasion=STANDBYS,
+    ),
+    _bug(
+        "a standby appends submissions to its mirror's log",
+        "dcnr.orchestrator.people.requests",
+        "QueuedSubmissions(effects) if effects.is_standby else StoredSubmissions(effects)",
+        "StoredSubmissions(effects)",
+        "ReadOnly",
+        occasion=STANDBYS,
+    ),
+    _bug(
+        "a standby accepts a removed key past the bound",
+        "dcnr.orchestrator.standby.machine",
+        "> hours * 3600",
+        "> hours * 86400",
+        "KeyStops",
+        occasion=STANDBYS,
+    ),
+    _bug(
+        "two standbys that have taken over both go on",
+        "dcnr.orchestrator.ownership.succession",
+        "and signer is not None",
+        "and signer is not None and not community.charters.fork",
+        "OneStore",
+        occasion=STANDBYS,
     ),
 )  # fmt: skip

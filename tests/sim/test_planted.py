@@ -17,6 +17,7 @@ from dcnr.devtools.sim import Patch, SeedResult, run_lost_store, run_seed
 from dcnr.devtools.sim.scenario import Scenario, scenario
 from tests.sim.occasions import Occasion, undisturbed
 from tests.sim.planted import PLANTED, Planted
+from tests.sim.standbys.script import run_standbys
 
 SEEDS = 500
 COMPARED = 5
@@ -31,12 +32,14 @@ def hints() -> dict[str, int]:
     return found
 
 
-def simulate(seed: int, occasion: Occasion | None, *patches: Patch) -> SeedResult:
+def simulate(seed: int, occasion: Occasion | str | None, *patches: Patch) -> SeedResult:
+    if isinstance(occasion, str):
+        return run_standbys(seed, patches)
     return run_lost_store(seed, patches=patches) if occasion is None else run_seed(seed, patches, change=occasion)
 
 
 @cache
-def violation_without_bug(seed: int, occasion: Occasion | None) -> str:
+def violation_without_bug(seed: int, occasion: Occasion | str | None) -> str:
     """Cached, because many bugs are found by the same seeds."""
     return simulate(seed, occasion).violation
 
@@ -51,7 +54,7 @@ def finds(planted: Planted, seed: int) -> SeedResult | None:
 
 def search(planted: Planted) -> int:
     """A new hint for the bug."""
-    found = []
+    found: list[SeedResult] = []
     for seed in range(SEEDS):
         found += filter(None, [finds(planted, seed)])
         if found and seed + 1 >= COMPARED:

@@ -4,13 +4,14 @@ Signatures are hashes, which is fast and suffices where nobody forges them."""
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.ids import PeerId, Sha256
 from dcnr.membership.community import ORCHESTRATOR, Community
+from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, sign
 from dcnr.model.graph import json_bytes
@@ -72,20 +73,27 @@ def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
 
 def member(start: StartArguments) -> dict[str, Any]:
     """Return the constructor arguments that make a PNode a member of the community."""
-    return _member(start, "pnode", signer_of(start.peer))
+    return identity(start, "pnode", signer_of(start.peer), knowing((CHARTER,)), {})
 
 
-def signer_of(pnode: PeerId) -> Signer:
-    return Signer(hashlib.blake2b(pnode.encode(), digest_size=32).digest())
+def signer_of(name: str) -> Signer:
+    return Signer(hashlib.blake2b(name.encode(), digest_size=32).digest())
 
 
 def orchestrator(start: StartArguments) -> dict[str, Any]:
-    return {**_member(start, ORCHESTRATOR, ORCHESTRATORS), "signer": ORCHESTRATORS}
+    return {**identity(start, ORCHESTRATOR, ORCHESTRATORS, knowing((CHARTER,)), {}), "signer": ORCHESTRATORS}
 
 
-def _member(start: StartArguments, role: str, signer: Signer) -> dict[str, Any]:
-    charters = Charters(id_of(CHARTER), lambda payload: (payload, frozenset({_GOVERNOR})))
-    charters.offer((CHARTER,))
+def knowing(envelopes: Sequence[bytes]) -> Community:
+    """Return the community of a process that knows these charters, all of which count as signed by the governor."""
+    charters = Charters(id_of(envelopes[0]), lambda payload: (payload, frozenset({_GOVERNOR})))
+    charters.offer(envelopes)
+    return Community(charters, verify)
+
+
+def identity(
+    start: StartArguments, role: str, signer: Signer, known: Community, home: dict[str, bytes]
+) -> dict[str, Any]:
     record = PeerRecord(
         peer=start.peer,
         incarnation=start.incarnation,
@@ -93,9 +101,9 @@ def _member(start: StartArguments, role: str, signer: Signer) -> dict[str, Any]:
         role=role,
         addresses=(start.address,),
         certificate=Sha256(""),
-        community=charters.community,
+        community=known.id,
         version_min=PROTOCOL_VERSION_MIN,
         version_max=PROTOCOL_VERSION_MAX,
     )
-    presence = Presence(record=sign(signer, RECORD, record.to_bytes()), signer=signer, remembered=None)
-    return {"community": Community(charters, verify), "presence": presence}
+    presence = Presence(record=sign(signer, RECORD, record.to_bytes()), signer=signer, remembered=home.get(REMEMBERED))
+    return {"community": known, "presence": presence}

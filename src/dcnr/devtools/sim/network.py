@@ -248,7 +248,7 @@ class Network:
             self._links[link] = None
             acceptor.links[dialler.peer] = link
             link.last_arrival[acceptor.peer, 0] = link.last_arrival[acceptor.peer, 1] = world.now_us + second - first
-            world.notify(acceptor, _link_up(dialler, life))
+            world.notify(acceptor, link_up(dialler, life))
             world.at_us(world.now_us + second - first, at_dialler)
 
         def at_dialler() -> None:
@@ -261,7 +261,7 @@ class Network:
                 return
             self.close(dialler, acceptor.peer, "replaced by a newer link")
             dialler.links[acceptor.peer] = link
-            world.notify(dialler, _link_up(acceptor, acceptor_life))
+            world.notify(dialler, link_up(acceptor, acceptor_life))
 
         world.at_us(world.now_us + first, at_acceptor)
 
@@ -309,7 +309,7 @@ class Network:
                 self.break_link(link, "peer closed the connection", slow=slow, flush=flush)
 
 
-def _link_up(other: Process, life: int) -> LinkUp:
+def link_up(other: Process, life: int) -> LinkUp:
     role, incarnation = other.role, other.incarnations[life]
     return LinkUp(
         peer=other.peer,

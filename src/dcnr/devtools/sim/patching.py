@@ -34,6 +34,7 @@ class Patch:
 class Machines:
     pnode: Any
     orchestrator: Any
+    standby: Any
     solve: Any
     client: Any
     starting: Any
@@ -86,6 +87,7 @@ def _loaded() -> Machines:
     return Machines(
         pnode=importlib.import_module("dcnr.pnode.pnode").PNodeMachine,
         orchestrator=importlib.import_module("dcnr.orchestrator.orchestrator").OrchestratorMachine,
+        standby=importlib.import_module("dcnr.orchestrator.standby.machine").StandbyMachine,
         solve=importlib.import_module("dcnr.orchestrator.placement.search").solve,
         client=importlib.import_module("dcnr.client.requests").Requests,
         starting=importlib.import_module("dcnr.store.mirror.starting"),

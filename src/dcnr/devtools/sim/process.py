@@ -107,6 +107,8 @@ class Process:
     secret: bytes = b""
     clock_us: int = 0
     """Offset of the simulated process's monotonic clock from virtual time, in microseconds."""
+    slept_us: int = 0
+    """Total time for which the machine has slept, which its monotonic clock does not count."""
     clock_ppm: int = 0
     """Drift of the process's clock from the world's, in parts per million."""
     links: dict[PeerId, Any] = field(default_factory=dict)

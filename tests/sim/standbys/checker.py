@@ -1,0 +1,99 @@
+"""The invariants of a community with standbys. Methods raise :class:`Violation`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+
+from dcnr.devtools.sim.violation import Violation
+from dcnr.people.log import text_key, tombstone_key
+from dcnr.people.submissions import Submissions
+from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
+from dcnr.store.mirror import layout, markers
+from tests.sim.standbys.site import Site
+from tests.sim.standbys.world import BOUND_S, StandbyWorld
+
+_LOG = Submissions.key(0).rstrip("0")
+
+
+class StandbyChecker:
+    """Observes the disks of all sites, and what people are told."""
+
+    def __init__(self, world: StandbyWorld) -> None:
+        for site in world.sites:
+            site.disk.on_created, site.disk.on_deleted = partial(self.created, site), partial(self.deleted, site)
+        self._disks = {site.name: site.disk for site in world.sites}
+        self.written = {site.name: dict(site.disk.objects) for site in world.sites}
+        """The newest content that each key has had, by site."""
+        self.texts: dict[str, str] = {}
+        """The unique text of each submission, by its ids."""
+        self.keepers: defaultdict[str, set[str]] = defaultdict(set)
+        """For each acknowledged submission or withdrawal, by its key in a queue: the sites whose stores must end with it."""
+        self.optional: set[str] = set()
+        """The texts whose withdrawal, and the authors whose removal was requested."""
+        self.revoked: dict[str, tuple[str, float, set[str]]] = {}
+        """For each removed or renewed key: the store that has logged it, the time, and the standbys that have confirmed it."""
+
+    def created(self, site: Site, key: str, data: bytes) -> None:
+        self.written[site.name][key], objects = data, site.disk.objects
+        if text := re.search(rb"answer \d+ of \w+", data):
+            self.texts[key.rpartition("/")[2].removesuffix(".json")] = text[0].decode()
+        if key.startswith(_LOG):
+            logged = [self.texts[id] for entry in _log(site) for id in _submitted(entry)]
+            if len(set(logged)) < len(logged):
+                raise Violation("AppendOnce", f"{key} of {site.name} logs a submission again")
+        if site.follower is not None and key.startswith(layout.LASTING):
+            if data != (source := self.written[site.store]).get(key):
+                raise Violation("MirrorEqual", f"{key} of {site.name} differs from that of {site.store}")
+            stored = self._disks[
+                site.store
+            ].objects  # A former standby may lack a text or a release that is not current.
+            named = [*layout.named(key, data)] if layout.names_others(key) else []
+            named += (
+                (text_key(id) for id in _submitted(data) if tombstone_key(id) not in source)
+                if key.startswith(_LOG)
+                else ()
+            )
+            if missing := [other for other in (layout.before(key), *named) if other in stored.keys() - objects]:
+                raise Violation("MirrorOrder", f"{site.name} has {key} before {missing[0]}")
+        if site.follower is not None and key == markers.BEGUN:
+            raise Violation("ReadOnly", f"the mirror of {site.name} is continued without a takeover")
+
+    def deleted(self, site: Site, key: str) -> None:
+        if key.startswith(QUEUE):
+            self.keepers[key] |= {site.name, site.store}
+        for keepers in self.keepers.values() if key == markers.SOURCE else ():
+            keepers.discard(site.name)  # It copies a successor, which may lack what it has delivered before.
+
+    def must_refuse(self, site: Site, key: str, unix_s: float) -> bool:
+        """Whether a site must not accept a personal key now. A successor that lacks its removal accepts it again."""
+        store, at_s, confirmed = self.revoked.get(key, ("", 0.0, set()))
+        with suppress(KeyError):
+            copies = json.loads(site.disk.objects[markers.SOURCE])["stores"][-1] == store
+            if copies and (site.peer in confirmed or (site.follower is not None and unix_s > at_s + BOUND_S)):
+                return True
+        return site.name == store
+
+    def finished(self, store: Site) -> None:
+        """Checks the submissions in the store that goes on, when all queues are delivered."""
+        state = Submissions()
+        for entry in _log(store):
+            state.take(entry)
+        live = {self.texts[id] for id in state.by_id if id not in state.withdrawn}
+        for id, text in self.texts.items():
+            owed = store.name in self.keepers[queue_key(SUBMIT, id)] and self.optional.isdisjoint((text, text[-3:]))
+            if owed and text not in live:
+                raise Violation("NoneLost", f"{store.name} lacks the submission {text!r}")
+            if store.name in self.keepers[queue_key(RETRACT, id)] and text in live:
+                raise Violation("StaysWithdrawn", f"{store.name} has the withdrawn submission {text!r}")
+
+
+def _log(site: Site) -> list[bytes]:
+    return [data for key, data in sorted(site.disk.objects.items()) if key.startswith(_LOG)]
+
+
+def _submitted(entry: bytes) -> list[str]:
+    return [id for id, _ in json.loads(entry).get("texts", ())]

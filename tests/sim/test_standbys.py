@@ -1,0 +1,88 @@
+"""Communities with standbys: drawn seeds, and fixed courses for the bugs that seeds have found."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from dcnr.devtools.sim.process import Process
+from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown
+from dcnr.orchestrator.standby.copy_age import CopyAge
+from tests.sim.standbys.loop import elapse
+from tests.sim.standbys.script import Script, run_standbys
+
+
+def test_a_seed_always_has_the_same_trace() -> None:
+    first, second = run_standbys(1), run_standbys(1)
+    assert first.ok, first.violation
+    assert first.trace_digest == second.trace_digest
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(600)
+def test_seeds_have_all_kinds_of_trouble_and_no_violation() -> None:
+    seen: Counter[str] = Counter()
+    for seed in range(150):
+        result = run_standbys(seed)
+        assert result.ok, f"seed {seed}: {result.violation}"
+        seen.update(result.stats)
+    assert seen.keys() >= {"takeovers", "forks", "deleted stores", "queued withdrawals", "expiries", "refused keys"}
+
+
+def test_the_later_of_two_takeovers_ends_although_it_dials_nobody_and_no_pnode_runs() -> None:
+    async def course(script: Script) -> None:
+        await script.start()
+        world = script.world
+        founder, first, second = world.sites[:3]
+        for process in set(world.processes) - {first, second}:
+            process.paused = True
+        handshake = world._handshake
+
+        def only_inbound(process: Process, dial: Dial) -> Event | None:
+            return LinkDown(peer=dial.peer, reason="firewall") if process is second else handshake(process, dial)
+
+        world._handshake = only_inbound  # type: ignore[method-assign]
+        world.network.cut(first, second)
+        await elapse(6)
+        await script.try_takeover(first)
+        await script.try_takeover(second, wait_s=2)
+        await elapse(5)
+        assert (first.follower, second.follower, founder.ended) == (None, None, False)
+        world.network.heal(first, second)
+        await elapse(30)
+        assert (first.ended, second.ended) == (False, True)
+
+    assert run_standbys(0, course=course).violation == ""
+
+
+@pytest.mark.parametrize("frozen", [False, True])
+def test_a_replica_that_was_loading_from_the_lost_store_loads_from_a_standby(frozen: bool) -> None:
+    async def course(script: Script) -> None:
+        await script.start()
+        world, loading = script.world, asyncio.Event()
+        founder, standby = world.sites[:2]
+
+        def observe(process: Process, effect: Effect) -> None:
+            if isinstance(effect, GetPiece) and not loading.is_set():
+                loading.set()
+                world.pause(founder) if frozen else world.stop(founder, "killed")
+
+        world.on_effect = observe
+        await asyncio.gather(script.chat(founder), loading.wait(), return_exceptions=True)
+        await script.replace_replica(standby)
+
+    assert run_standbys(0, course=course).violation == ""
+
+
+def test_a_copy_that_began_before_a_sleep_does_not_count_as_new() -> None:
+    age, week_s = CopyAge(None, "store", []), 7 * 86_400
+    age.advance(Instant(10), 1010)
+    age.copied(Instant(10), 1010, "store", 1)
+    age.advance(Instant(16), 1016 + week_s)
+    age.copied(Instant(16), 1016 + week_s, "store", 2)
+    assert age.seconds == 7 + week_s
+    age.advance(Instant(20), 1020 + week_s)
+    age.copied(Instant(20), 1020 + week_s, "store", 3)
+    assert age.seconds == 3
