@@ -62,6 +62,9 @@ class Network:
             found.append(replace(info, descriptor=descriptor, operator=operator, untrusted=not operator, **quarantined))
         return tuple(found)
 
+    def status(self, mirrored: str) -> SimpleNamespace:
+        return SimpleNamespace(mirror=(), standbys=())
+
     def certificates(self) -> m.CertificateList:
         infos = tuple(
             m.CertificateInfo(
