@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.errors import InvalidData, Refused
+from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
@@ -123,7 +124,9 @@ async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
     reply = await calls.document(message)
     # A standby that has queued the withdrawal lists itself first. The others can only learn of it from the store.
     queued = bool(reply.get("waiting"))
-    standbys = (await calls.expect(m.GetStatus(mirrored="" if queued else "people"), m.Status)).standbys[queued:]
+    standbys: tuple[m.StandbyState, ...] = ()
+    with suppress(Unavailable):  # The withdrawal has succeeded.
+        standbys = (await calls.expect(m.GetStatus(mirrored="" if queued else "people"), m.Status)).standbys[queued:]
     return reply | {"lacking": [one.url or one.peer[:12] for one in standbys if not one.confirmed]}
 
 

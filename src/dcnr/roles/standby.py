@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 from dataclasses import replace
@@ -33,6 +34,8 @@ from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.takeover import has_taken_over
 
+logger = logging.getLogger(__name__)
+
 _RETRY_S = 2.0
 
 
@@ -55,7 +58,7 @@ class _Lifetime:
         folder, options = self._folder, self._options
         mirror = await open_store(str(options.home / "store"), os.environ)
         gateway = asyncio.create_task(self._gateway())
-        gateway.add_done_callback(lambda task: task.cancelled() or task.result())  # A bug is logged at once.
+        gateway.add_done_callback(self._gateway_ended)
         try:
             while True:
                 processes.on_stop_in(asyncio.get_running_loop(), lambda number: end_process(0))
@@ -121,6 +124,13 @@ class _Lifetime:
         member = Security(signer=self._folder.key, peer=self._folder.peer, community=self._known()[0])
         client = AsyncClient(self._commands, replace(TOOLKIT, open_data=partial(NumpyDataClient, member=member)))
         await serve_gateway(self._options.gateway, self._listener, client, self._stopping, self._is_store)
+
+    def _gateway_ended(self, task: asyncio.Task[None]) -> None:
+        """Ends the process after a failure of its gateway, whose address links would go on offering. A service starts it again."""
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error("the gateway has failed", exc_info=error)
+            self._options.tell(f"the gateway has failed: {error}")
+            end_process(1)
 
     async def _as_store(self, mirror: Store, community: Community) -> int:
         options = self._options

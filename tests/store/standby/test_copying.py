@@ -1,21 +1,23 @@
 """How a standby copies a store through calls: traffic, order, resumption and limits."""
 
+import asyncio
 import random
 
 import pytest
 
+from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
-from dcnr.errors import StoreUnavailable, Unreachable
+from dcnr.errors import NoCapacity, StoreUnavailable, Unreachable
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.session import release, standby
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.checking import check
 from dcnr.store.mirror.copying import Copier
-from dcnr.store.standby import history
+from dcnr.store.standby import history, queue
 from dcnr.store.standby.downloads import Disk, Downloads
 from dcnr.store.standby.remote import RemoteStore
-from dcnr.store.standby.replication import CurrentCopier
+from dcnr.store.standby.replication import CurrentCopier, Replication
 from dcnr.store.standby.served import ServedMirror
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import prepare
@@ -201,3 +203,87 @@ async def test_a_mirror_of_a_replaced_store_keeps_only_its_queue_and_weights(tmp
     await history.disown(mirror)
     assert await history.open_mirror(mirror) is None
     assert await mirror.list("") == [release.weights_key(sha256(WEIGHTS)), queued, "store.json"]
+
+
+async def test_the_next_current_release_evicts_the_oldest_one_at_the_disk_limit(tmp_path):
+    store, mirror = await pair(tmp_path)
+    wire, served = Wire(store, mirror, tmp_path, limit_bytes=3_400_000), ServedMirror(mirror)
+    await store.put_hint(f"networks/{sha256(b'{}')}/definition.json", b"{}")
+    copier, ids = CurrentCopier(Downloads(wire.remote(), wire.disk, "current"), mirror, served), []
+    for number in range(6):
+        ids.append(await add(store, 2 * number + 1, "r", random.Random(number).randbytes(800_000), promote=True))
+        assert await copier.round(set()) == []
+    assert await mirror.list(release.DESCRIPTIONS) == sorted(map(release.description_key, ids[-3:]))
+    assert len(await mirror.list(release.WEIGHTS)) == 3
+    await add(store, 13, "huge", random.Random(9).randbytes(1_500_000), promote=True)
+    with pytest.raises(NoCapacity):
+        await copier.round(set())
+    assert await mirror.list(release.DESCRIPTIONS) == [release.description_key(ids[-1])]
+
+
+async def test_a_listing_has_the_text_of_each_entry_although_another_standby_interferes(tmp_path):
+    store, mirror = await pair(tmp_path)
+    path(store, "people/texts/x").parent.mkdir(parents=True)
+    for number in range(600):
+        path(store, f"people/texts/{number}").touch()
+    source, new = Source(store, "id"), [f"people/submissions/{number}" for number in range(20)]
+    for key in await store.list("people/"):
+        await mirror.put_hint(key, b"")
+    await store.put_hint("people/votes/1", b"")
+
+    async def call(message):
+        if message.buckets and not await store.list("community/"):
+            for key in (*new, "community/x"):
+                await store.put_hint(key, b"")
+            await source.answer(m.ListStore(store="id", prefix="community/", digest=b""))
+        return await source.answer(message)
+
+    assert await RemoteStore(call, "id", mirror, Pacer()).list("people/") == await store.list("people/")
+
+
+async def test_a_long_queue_is_delivered_before_its_copy_is_awaited_and_a_finding_does_not_block_it(tmp_path):
+    _, mirror = await pair(tmp_path)
+    finding, delivered = standby.queue_key(standby.FINDING, "a.b"), []
+    await mirror.put_hint(finding, b"refused")
+    for number in range(150):
+        await mirror.put_hint(standby.queue_key(standby.SUBMIT, str(number)), b"%d" % number)
+
+    async def call(message):
+        if b"refused" in message.entries:
+            raise Unreachable("not now")
+        delivered.extend(message.entries)
+
+    async def copied():
+        assert len(delivered) == len(await queue.of_people(mirror)) == 150
+
+    with pytest.raises(Unreachable):
+        await queue.deliver(mirror, call, copied)
+    assert await mirror.list(standby.QUEUE) == [finding]
+
+
+async def test_a_text_that_is_damaged_in_the_store_does_not_keep_a_standby_from_serving(tmp_path):
+    store, mirror = await pair(tmp_path)
+    await store.put_hint(f"people/texts/{sha256(b'text')}.json", b"rot")
+    wire, source = Wire(store, mirror, tmp_path), markers.PrimaryStore(url="store", stores=("id",))
+    await mirror.put_hint(markers.SOURCE, json_bytes({"url": "store", "stores": ["id"]}))
+
+    async def opened(url, create):
+        return mirror
+
+    replication = Replication(
+        store=mirror,
+        source=source,
+        url=mirror.url,
+        open=opened,
+        limits=LIMITS,
+        post=lambda event: None,
+        unix_s=lambda: 0.0,
+        tell=lambda sentence: None,
+        served=ServedMirror(mirror),
+        reader=lambda lane, turn: wire.remote(),
+    )
+    copied = asyncio.create_task(replication.has_people())
+    running = asyncio.create_task(replication.run())
+    await copied
+    running.cancel()
+    assert await mirror.list("people/") == []

@@ -48,6 +48,9 @@ class Copier:
     """Copies the objects under ``prefixes``, except ``without``, to the mirror in rounds. After an exception, a new copier is needed.
     ``hold`` is called with the step of a checkpoint that should not be dropped while it is copied, and with 0 afterwards."""
 
+    dispensable: tuple[str, ...] = (SNAPSHOTS,)
+    """Key prefixes of the objects without which a mirror counts as complete, if they are damaged in the store."""
+
     def __init__(
         self,
         store: Store,
@@ -123,11 +126,11 @@ class Copier:
     # --- objects --------------------------------------------------------------------------------------------
 
     async def _try(self, key: str) -> None:
-        """Copy an object to the mirror. A failure is recorded as a problem unless it is a snapshot, or the store has deleted it meanwhile."""
+        """Copy an object to the mirror. A failure is recorded as a problem unless it is dispensable, or the store has deleted it meanwhile."""
         try:
             await self._copy(key)
         except Damaged as error:
-            if not key.startswith(SNAPSHOTS) and await objects.exists(self._store, key):
+            if not key.startswith(self.dispensable) and await objects.exists(self._store, key):
                 self._problems.append(str(error))
 
     async def _copy(self, key: str) -> None:

@@ -13,7 +13,8 @@ from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls
-from dcnr.session.standby import BLOCKED, QUEUE
+from dcnr.session.standby import BLOCKED
+from dcnr.store.standby import queue
 from dcnr.store.standby.follower import Follower, StoreLink
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import Takeover
@@ -49,7 +50,9 @@ class StandbyCalls:
                 return await self.takeover.take_over(message)
             case m.GetStatus():
                 return await self._status(message)
-            case m.ReportAnswer():  # Only the orchestrator that has placed a replica audits it.
+            case m.ReportAnswer() if (
+                follower.link is not None
+            ):  # Only the orchestrator that has placed a replica audits it.
                 await self.machine.call(message)
         if not isinstance(message, m.PeopleRequest):
             return await self._routed(message, local)
@@ -67,7 +70,7 @@ class StandbyCalls:
 
     async def _routed(self, message: m.Message, local: bool) -> m.Message:
         # While entries wait, the store does not know all submissions, and later withdrawals must not overtake them.
-        queued = isinstance(message, _QUEUED) and await self.follower.mirror.list(QUEUE)
+        queued = isinstance(message, _QUEUED) and await queue.of_people(self.follower.mirror)
         if type(message).__name__ in _FORWARDED and not queued:
             try:
                 reply: m.Message = await self.follower.call(message)

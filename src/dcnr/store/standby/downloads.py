@@ -41,7 +41,8 @@ class Disk:
     async def claim(self, size: int, spare_share: float) -> None:
         """Raises :class:`NoCapacity` unless an object fits twice, as it does while it is copied, with a share of the limit to spare."""
         now = asyncio.get_running_loop().time()
-        if self.limit_bytes < math.inf and now > self._measured_at + _MEASURE_S:
+        # The lane that may use all of the limit may have evicted a release just now.
+        if self.limit_bytes < math.inf and (now > self._measured_at + _MEASURE_S or not spare_share):
             self._used_bytes, self._measured_at = await asyncio.to_thread(_size_of, self.mirror), now
         if self._used_bytes + 2 * size > (1 - spare_share) * self.limit_bytes:
             raise NoCapacity(f"the standby's disk limit of {mb(int(self.limit_bytes))} is reached: raise its --disk")

@@ -113,7 +113,7 @@ class Follower:
         self._copying: dict[str, m.HeldCheckpoint] = {}
         self._served_at: float | None = None
         self._seen: StoreSeen | None = None
-        self._waiting = 0
+        self._waiting, self._undelivered = 0, ""
 
     @property
     def link(self) -> StoreLink | None:
@@ -144,7 +144,7 @@ class Follower:
         if self._replication is None:
             return state
         copied = self._replication.state()
-        return replace(state, behind_s=copied.behind_s, problem=problem or copied.problem)
+        return replace(state, behind_s=copied.behind_s, problem=problem or self._undelivered or copied.problem)
 
     def others(self) -> list[m.StandbyState]:
         return [state for state in self.standbys.states() if state.peer != self.peer]
@@ -285,13 +285,13 @@ class Follower:
             self.host.post(MirrorCompleted(store=self.source.stores[-1], age_s=asyncio.get_running_loop().time() - at))
 
     async def _deliver(self) -> None:
-        async def copied() -> bool:
-            return await self._copied("people")
-
         while True:
-            with suppress(DCNRError):
+            try:
                 self._waiting = len(await self.mirror.list(QUEUE))
-                if self._waiting and self.link is not None:
-                    await queue.deliver(self.mirror, self.call, copied)
+                if self._waiting and (link := self.link) is not None and self._replication is not None:
+                    await link.during(queue.deliver(self.mirror, link.connection.call, self._replication.has_people))
                     self._waiting = len(await self.mirror.list(QUEUE))
+                self._undelivered = ""
+            except DCNRError as error:
+                self._undelivered = f"its queue is not delivered: {error}"
             await asyncio.sleep(_ROUND_S)

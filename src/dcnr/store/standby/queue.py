@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
-from dcnr.session.standby import QUEUE
+from dcnr.session.standby import FINDING, QUEUE, queue_key
 from dcnr.store.mirror.objects import read
 from dcnr.store.standby.remote import Call
 
@@ -14,16 +14,24 @@ _ENTRIES, _BYTES = 100, 256 << 10
 """Size from which a delivery takes no further entry: two seconds at 1 Mbit/s."""
 
 
-async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[bool]] | None = None) -> None:
-    """Delivers all entries. They are only deleted when ``copied`` says that the mirror has their outcome, so they survive the loss of the
-    store too. Raises :class:`~dcnr.errors.DCNRError`."""
-    while keys := (await mirror.list(QUEUE))[:_ENTRIES]:
-        entries: dict[str, bytes] = {}
-        for key in keys:
-            if sum(map(len, entries.values())) < _BYTES and (data := await read(mirror, key)) is not None:
-                entries[key] = data
-        await call(m.DeliverQueue(entries=tuple(entries.values())))
-        if copied is not None and not await copied():
-            return
-        for key in entries:
-            await mirror.delete(key)
+async def of_people(mirror: Store) -> list[str]:
+    """Returns the keys of the queued withdrawals and submissions, in the order of their delivery."""
+    return [key for key in await mirror.list(QUEUE) if not key.startswith(queue_key(FINDING, ""))]
+
+
+async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[object]] | None = None) -> None:
+    """Delivers the entries that wait now. People's are only deleted after ``copied``, which waits until the mirror has their outcome, so
+    they survive the loss of the store too. Findings come last, as the store may refuse one for long. Raises :class:`~dcnr.errors.DCNRError`."""
+    keys, batch = await of_people(mirror), list[bytes]()
+    for key in keys:
+        batch += filter(None, [await read(mirror, key)])
+        if key == keys[-1] or len(batch) >= _ENTRIES or sum(map(len, batch)) >= _BYTES:
+            await call(m.DeliverQueue(entries=tuple(batch)))
+            batch.clear()
+    if keys and copied is not None:
+        await copied()
+    for key in keys:
+        await mirror.delete(key)
+    for key in await mirror.list(queue_key(FINDING, "")):
+        await call(m.DeliverQueue(entries=(await mirror.get(key),)))
+        await mirror.delete(key)

@@ -108,6 +108,9 @@ class RemoteStore:
             )
             keys.update(found := (await self._call(message)).keys)
             await self._pacer.take(sum(map(len, found)))
-        self._new = sorted(key for key in keys.difference(known) if not key.endswith(LARGE))
         self._listings[prefix] = digest_of(keys), sorted(keys)
+        if self._listings[prefix][0] != listing.digest:
+            # Some buckets are newer than others, so an entry may be listed without the text that it names.
+            keys = set(await self.list(prefix))
+        self._new = sorted(key for key in keys.difference(known) if not key.endswith(LARGE))
         return self._listings[prefix][1]

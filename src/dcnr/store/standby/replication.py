@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
+from dcnr.errors import NoCapacity, Unavailable
+from dcnr.people.log import TEXTS
 from dcnr.runtime.ports import Store
 from dcnr.session import release
 from dcnr.store.mirror import layout
 from dcnr.store.mirror.copying import Copier, Damaged
 from dcnr.store.mirror.mirror import Lane, Mirror
-from dcnr.store.mirror.objects import read
+from dcnr.store.mirror.objects import exists, read
 from dcnr.store.standby.served import ServedMirror
 
 Turn = Callable[[], Awaitable[object]]
@@ -25,20 +27,45 @@ class CurrentCopier(Copier):
         self._served = served
 
     async def round(self, keys: set[str]) -> list[str]:
-        entries, releases = list(self._served.release_log.values()), release.Releases()
+        entries = list(self._served.release_log.values())
         while (data := await read(self._store, release.entry_key(len(entries) + 1))) is not None:
             entries.append(data)
         if len(entries) > len(self._served.release_log):
-            for entry in entries:
-                releases.take(entry)
-            self._mirrored = set()  # Another lane copies and deletes releases too.
             try:
-                if releases.current:
-                    await self._copy(release.description_key(releases.current))
+                await self._copy_current(_replayed(entries))
             except Damaged as error:
                 return [str(error)]
             await self._served.extend(entries)
         return []
+
+    async def _copy_current(self, releases: release.Releases) -> None:
+        """Copies the current release, and evicts others while the disk has no room for it."""
+        while releases.current:
+            self._mirrored = set()  # Another lane copies and deletes releases too.
+            try:
+                await self._copy(release.description_key(releases.current))
+                return
+            except NoCapacity:
+                if not await self._evict(releases):
+                    raise
+
+    async def _evict(self, releases: release.Releases) -> bool:
+        """Deletes the oldest release that is not served, not being copied and not the base of another. Returns whether there was one."""
+        described = [key for key in map(release.description_key, releases.known) if await exists(self._mirror, key)]
+        served = release.description_key(_replayed(self._served.release_log.values()).current)
+        kept = {served, *self.mirrored, *await self._named(described)}
+        if victim := next((key for key in described if key not in kept), ""):
+            parts = await self._named([victim]) - await self._named(set(described) - {victim}) - self.mirrored
+            await self._delete([victim])
+            await self._delete([key for key in parts if key.startswith(release.WEIGHTS)])
+        return bool(victim)
+
+
+def _replayed(entries: Iterable[bytes]) -> release.Releases:
+    releases = release.Releases()
+    for entry in entries:
+        releases.take(entry)
+    return releases
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -66,10 +93,23 @@ class Replication(Mirror):
         times = [lane.complete_at for lane in self._urgent if lane.complete_at is not None]
         return min(times) if len(times) == len(self._urgent) else None
 
+    async def has_people(self) -> None:
+        """Waits until the mirror has the people's objects that the store has now, however long a round takes. Raises :class:`Unavailable`."""
+        lane, asked_at = self._lanes["people"], asyncio.get_running_loop().time()
+        lane.asked.set()
+        while lane.complete_at is None or lane.complete_at < asked_at:
+            await self._changed.wait()
+            if lane.problem:
+                raise Unavailable(lane.problem)
+
     def _copier(self, lane: Lane, mirror: Store) -> Copier:
         if not lane.prefixes:
             return CurrentCopier(self._readers[lane], mirror, self.served)
-        return Copier(self._readers[lane], mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits)
+        copier = Copier(
+            self._readers[lane], mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits
+        )
+        copier.dispensable += (TEXTS,)  # The store serves without a damaged text, and so does the standby.
+        return copier
 
     async def _round(self, lane: Lane, copier: Copier, keys: set[str]) -> list[str]:
         if lane is self._work:

@@ -49,7 +49,7 @@ class Source:
                 return m.StoreListing(digest=digest)
             self._compared = digest, in_buckets(keys, 1 + len(keys) // _BUCKET_KEYS)
             return m.StoreListing(digest=digest, buckets=tuple(map(digest_of, self._compared[1])))
-        if (digest, len(buckets)) != (message.digest, message.bucket_count):  # A newer listing does as well.
+        if (digest, len(buckets)) != (message.digest, message.bucket_count):  # The standby notices a newer listing.
             keys = await self._store.list(message.prefix)
             buckets = in_buckets(keys, min(max(message.bucket_count, 1), READ_BYTES_MOST))
             self._compared = message.digest, buckets

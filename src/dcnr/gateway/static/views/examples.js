@@ -51,7 +51,9 @@ function Writing({ me, onSubmitted }) {
 // Says which copies of a withdrawn text remain.
 const withdrawn = ({ waiting, lacking }) =>
   (waiting ? "Withdrawn at this standby. The community's store deletes its copy when it is back." : "Withdrawn.") +
-  (lacking.length ? ` These standbys may keep the text until they next reach the store: ${lacking.join(", ")}.` : "");
+  (lacking.length
+    ? ` These standbys may keep the text until they next reach the store: ${lacking.join(", ")}. If examples still wait at one, withdraw them there.`
+    : "");
 
 function Own({ me, changes }) {
   const [list, setList] = useState(null);
