@@ -139,7 +139,7 @@ class Follower:
             await connection.close()
 
     def state(self) -> m.StandbyState:
-        problem = self.diverged or (self.foreign if self.link is None else "")
+        problem = self.diverged or self.foreign
         state = replace(self.host.own_state(), waiting=self._waiting, problem=problem, silent_s=0.0)
         if self._replication is None:
             return state
@@ -205,11 +205,12 @@ class Follower:
     async def _adopt(self, address: str, reply: m.StandbyReported, link: StoreLink) -> None:
         """Accepts the store at an address as the one to follow. Raises :class:`Refused` if it is not."""
         if not self.host.is_orchestrator(address):
-            self.foreign = (
+            reason = (
                 f"this standby's charter does not name the orchestrator at {address}. If two standbys have taken over, "
                 "`dcnr charter propose` there writes the version that ends the fork"
             )
-            raise Refused(self.foreign)
+            self.foreign = "" if self._links else reason
+            raise Refused(reason)
         if self.source is None:
             self.source = await history.claim(self.mirror, address, reply.stores)
             self._claimed.set()
