@@ -19,16 +19,15 @@ class ProcessLoop(VirtualLoop):
 
     def __init__(self, world: Timeline, process: Process) -> None:
         super().__init__(world)
-        self._process, self._ready = process, deque[_Handle]()
+        self._process, self._ready = process, deque[Callable[[], object]]()
 
     def time(self) -> float:
         return (self._world.now_us - self._process.slept_us) / 1e6
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
-        self._ready.append(handle := _Handle(self, callback, args, context))
+        self._ready.append(partial(callback, *args) if context is None else partial(context.run, callback, *args))
         if len(self._ready) == 1:
             self._world.at_us(0, self._run_ready)
-        return handle
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         handle = _Handle(self, callback, args, context)
@@ -36,20 +35,25 @@ class ProcessLoop(VirtualLoop):
         return handle
 
     def _when(self, when: float, handle: _Handle) -> None:
+        if handle.cancelled():
+            return
         if self._process.paused:
             self._process.backlog.append(partial(self._when, when, handle))
         elif self.time() < when:
             self._world.after(math.ceil((when - self.time()) * 1e6), partial(self._when, when, handle))
-        elif not handle.cancelled():
+        else:
             self.call_soon(handle.run)
 
     def _run_ready(self) -> None:
         if self._process.paused and self._last is None:
             self._process.backlog.append(self._run_ready)
             return
+        _Handle(self, self._run_all, (), None).run()
+
+    def _run_all(self) -> None:
         while self._ready:
             try:
-                self._ready[0].run()
+                self._ready[0]()
             finally:
                 self._ready.popleft()
 

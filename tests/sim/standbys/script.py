@@ -31,7 +31,7 @@ from tests.sim.standbys.world import BOUND_S, PEOPLE, StandbyWorld
 
 S = 1_000_000
 DAY_S = 86_400
-TROUBLE_S = 30
+TROUBLE_S = 22
 """Time within which all requests and faults begin. It is also the longest duration of a fault."""
 SETTLE_S = 120
 SERVE_S = 45

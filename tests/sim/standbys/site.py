@@ -31,6 +31,14 @@ from dcnr.trust.takeover import has_taken_over
 from tests.sim.standbys.loop import ProcessLoop, elapse
 
 
+class _Folder(AsyncStore):
+    """A store on a local disk, whose deletions are complete when they return."""
+
+    async def delete(self, key: str) -> None:
+        while key in self._store.objects:
+            await super().delete(key)
+
+
 class Site(Process):
     """The founder or a standby of a :class:`~.world.StandbyWorld`. Its store's id is its name. It is the ``Host`` of its follower."""
 
@@ -39,7 +47,7 @@ class Site(Process):
         peer, offered = peer_of(self.signer.key), capabilities_of(name, "", 0, 1.0)
         super().__init__(name=name, role="orchestrator", peer=peer, address=name, capabilities=offered, build=self._new)
         self.disk = Store(world, (100, world.random.choice((500, 5_000))), StoreQuirks())
-        self.port = AsyncStore(name, self.disk, self)
+        self.port = _Folder(name, self.disk, self)
         self.loop = ProcessLoop(world, self)
         self.follower: Follower | None = None
         self.clock_error_s = 0

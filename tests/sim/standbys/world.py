@@ -36,9 +36,21 @@ BOUND_S = 3600
 PEOPLE = ("ida", "jan", "kim")
 """The names of the people, which are also their first keys."""
 _LIMITS = replace(
-    LIMITS, heartbeat_interval_s=4.0, red_after_s=12.0, lease_s=15.0, gossip_interval_s=6.0, redial_most_s=3.0
+    LIMITS,
+    heartbeat_interval_s=6.0,
+    red_after_s=15.0,
+    lease_s=30.0,
+    gossip_interval_s=10.0,
+    redial_first_s=0.5,
+    redial_most_s=4.0,
+    home_scan_s=60.0,
+    draw_look_s=10.0,
+    community_interval_s=10.0,
+    mirror_interval_s=10.0,
+    standby_interval_s=8.0,
+    standby_report_s=3.0,
 )
-"""Heartbeats, leases, gossip and dials are rarer than in reality, because they would take most of the time."""
+"""Whatever recurs is rarer than in reality, because it would take most of the time."""
 
 
 class StandbyWorld(World):
