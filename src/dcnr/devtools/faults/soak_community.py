@@ -25,8 +25,9 @@ TEMPLATE = (
 )
 NGINX = """daemon off; master_process off; pid pid; events {} http { access_log off;
 client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
-upstream gateways { server %s fail_timeout=5s; server %s backup max_fails=0 weight=1000; server %s backup max_fails=0; }
-server { listen %s; location / {
+upstream gateways { server %s fail_timeout=5s; server %s backup max_fails=0 weight=1000;
+    server %s backup max_fails=0; server %s backup max_fails=0; }
+server { listen %s; location / { proxy_next_upstream_tries 3;
     proxy_pass https://gateways; proxy_set_header Host $http_host; proxy_http_version 1.1; proxy_buffering off;
     proxy_read_timeout 1h; proxy_connect_timeout 2s; proxy_next_upstream error timeout http_503 non_idempotent; } } }"""
 """The documented recipe for several gateways, on loopback and without verifying certificates."""
@@ -81,7 +82,7 @@ class SoakCommunity:
         home, environment = str(self.folder / name), self._environment | {"DCNR_LIFELINE": "1"}
         if name == "proxy":
             Path(home).mkdir(exist_ok=True)
-            Path(home, "nginx.conf").write_bytes((NGINX % (*self.gateways, self.proxy)).encode())
+            Path(home, "nginx.conf").write_bytes((NGINX % (*self.gateways, self.gateways[-1], self.proxy)).encode())
             line = [self._nginx, "-e", "stderr", "-p", home, "-c", "nginx.conf"]
         else:
             line = children.command(MAIN, *self._arguments[name], "--home", home)
