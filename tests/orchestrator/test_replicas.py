@@ -374,6 +374,21 @@ def test_lost_and_paused_pnodes_are_replaced() -> None:
     assert (bench.ready(), bench.serving()) == (["c"], ["c"])
 
 
+def test_a_pnode_that_returns_with_its_replica_answers_while_the_replacement_loads() -> None:
+    bench = Bench()
+    first, second = bench.join("a", 9.0), bench.join("b", 8.0)
+    bench.follow()
+    bench.report(first)
+    bench.lose(first)
+    bench.report(second, "loading")
+    bench.effects.nodes[first].gone = False
+    bench.look()
+    assert bench.serving() == ["b"], "without the model, it would only load it too"
+    bench.effects.nodes[first].servings = (replace(bench.effects.nodes[second].servings[0], state="ready"),)
+    bench.wait(LIMITS.serving_retry_s / 4)
+    assert bench.ready() == ["a"]
+
+
 def test_one_that_loads_for_long_does_not_keep_others_from_answering() -> None:
     bench = Bench()
     slow, fast = bench.join("a", 9.0), bench.join("b", 8.0)

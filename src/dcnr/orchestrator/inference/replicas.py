@@ -189,6 +189,8 @@ class ReplicaSet:
             self._spread(len(staying), len(ready))
             return
         loading = [replica.begun_at for replica in staying.values() if not replica.ready]
+        if loading and not ready:
+            self._adopt_loaded()
         # Another PNode may load faster. More than two would only share the uplinks of the peers that have the weights.
         if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
             return
@@ -199,6 +201,14 @@ class ReplicaSet:
         elif now - self._compared_at >= self.effects.limits.rebalance_every_s and not self.batch_replicas:
             self._compared_at = now
             self._rebalance(ready)
+
+    def _adopt_loaded(self) -> None:
+        """Adds a replica on a trusted PNode that has the model ready, such as one that was counted as lost for a few seconds."""
+        nodes, loaded = self.effects.nodes, (self.weights.id, "ready")
+        lacking = (peer for peer in nodes if all((one.serving, one.state) != loaded for one in nodes[peer].servings))
+        candidate = choose_pnode(self.weights.need, self.effects, {*self.replicas, *lacking}, self.recent_failures())
+        if isinstance(candidate, Node):
+            self._add(candidate)
 
     def _grow(self) -> bool:
         """Adds a replica if a PNode can take one, and returns whether it has."""
