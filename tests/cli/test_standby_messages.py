@@ -7,10 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.cli.charter import standby_key
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.client.people import PersonalKey
+from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import parse_invite
 from dcnr.protocol import messages as m
+from dcnr.trust.charter import Charter
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 
@@ -93,3 +96,10 @@ def test_a_founder_is_advised_once(tmp_path, capsys):
     for _ in range(2):
         advise_founder(tmp_path / "home")
     assert capsys.readouterr().err.count("dcnr identity backup") == 1
+
+
+def test_a_standby_is_found_by_the_id_that_the_status_shows():
+    keys = "a" * 64, "b" * 64
+    charter = Charter(name="club", keys=("c" * 64,), orchestrators=("d" * 64,), standbys=keys)
+    assert standby_key(charter, peer_of(bytes.fromhex(keys[1]))[:12]) == keys[1]
+    assert [standby_key(charter, name) for name in (keys[0], "")] == [keys[0], ""]

@@ -119,7 +119,10 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     assert (len(queue), [entry for entry in queue if ana.encode() in entry or b"withdrawn" in entry]) == (3, [])
     with pytest.raises(Unreachable, match=f"review waits for .*{club.founder.listen}"):
         call(one, m.ReviewSubmission(key=ana))
+    assert "knows nobody" in run("people", "block", ben[:-1], "--home", one.home, code=2).output
+    assert "key of Ben" in run("people", "block", ben, "--home", one.home).output
     run("people", "block", "ben", "--home", one.home)
+    assert run("people", "block", "--home", one.home).output == "Ana\nBen  (blocked)\n"
     with pytest.raises(NotAdmitted, match="blocked"):
         call(one, m.GetProfile(key=ben))
     assert len(call(one, m.ListPersonalKeys()).people) == 1

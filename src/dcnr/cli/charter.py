@@ -181,7 +181,9 @@ def propose(
     add_standby: Annotated[
         Keys, typer.Option(metavar="KEY", help="Add a standby, which sees everything that the store has.")
     ] = None,
-    remove_standby: Annotated[Keys, typer.Option(metavar="KEY", help="Remove a standby.")] = None,
+    remove_standby: Annotated[
+        Keys, typer.Option(metavar="KEY", help="Remove a standby: its key, or its id in `dcnr status`.")
+    ] = None,
     standby_hours: Annotated[
         int | None, typer.Option(min=1, help="How long a standby serves after its last complete copy. At first: 72.")
     ] = None,
@@ -229,16 +231,16 @@ def propose(
     from dcnr.trust.charter import id_of
 
     draft = read_files([file]) if file is not None else _running(network)
+    old = draft.newest.charter
     edits = {
         "keys": (add_governor, remove_governor),
         "orchestrators": (add_orchestrator, remove_orchestrator),
         "producers": (add_producer, remove_producer),
         "operators": (add_operator, remove_operator),
-        "standbys": (add_standby, remove_standby),
+        "standbys": (add_standby, [standby_key(old, name) for name in remove_standby or ()]),
         "networks": (add_model, remove_model),
         "datasets": (add_dataset, remove_dataset),
     }
-    old = draft.newest.charter
     if id_of(old.to_bytes()) != draft.newest.id:
         raise Unavailable(f"{draft.newest} of the charter has fields of a later release: update dcnr to change it")
     changes: dict[str, Any] = {field: _edited(old, field, *edit) for field, edit in edits.items()}
@@ -439,6 +441,8 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
             where = "`dcnr model list --json` and `dcnr data list --json` print ids"
             if option.endswith(("governor", "producer", "operator")):
                 where = "`dcnr identity show` prints the key of the person who types it"
+            elif option.endswith("standby"):
+                where = "`dcnr standby` prints its key while it waits for the charter"
             elif option.endswith("orchestrator"):
                 where = "`dcnr identity show --home FOLDER` prints that of an orchestrator"
             raise UsageError(f"{option}: expected 64 hexadecimal characters, found {item!r}: {where}")
@@ -447,6 +451,14 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
 
 def _with(first: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*first, *others)))
+
+
+def standby_key(charter: Charter, name: str) -> str:
+    """Returns the key of the charter's standby whose id is ``name``, whole or as `dcnr status` shortens it; otherwise ``name``."""
+    from dcnr.membership.identity import peer_of
+
+    ids = ((key, peer_of(bytes.fromhex(key))) for key in charter.standbys)
+    return next((key for key, id in ids if name in (id, id[:12])), name)
 
 
 def _edited(old: Charter, field: str, add: Keys, remove: Keys) -> tuple[str, ...] | None:

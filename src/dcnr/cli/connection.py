@@ -131,6 +131,10 @@ def find_network(given: str | None, name: str = "") -> str:
             raise UsageError(
                 f"file not found: {name}. If it is a name on a network, start that with `dcnr up` or give --network ADDR"
             )
+        if (state_folder() / "orchestrator" / "store").is_dir():
+            raise Unreachable(
+                "no network is ready on this machine: start its `dcnr orchestrator` again, or name one with --network ADDR"
+            )
         raise Unreachable(
             "no network is ready on this machine, and it has joined no community. Start a network with `dcnr up`, or name one with "
             "--network HOST:PORT or, from an invite, --network dcnr://COMMUNITY@HOST:PORT"

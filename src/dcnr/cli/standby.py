@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.charter import read_files, signed_draft, write_new
+from dcnr.cli.charter import read_files, signed_draft, standby_key, write_new
 from dcnr.cli.connection import leave_note, standby_address
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import (
@@ -28,7 +28,7 @@ from dcnr.cli.metrics import MetricsOption, open_metrics
 from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
-from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
+from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.roles.state import joined_home, standby_home
 from dcnr.system.addresses import parse_listen
 
@@ -166,7 +166,7 @@ def take_over(
         warn("Other machines may not reach this one: forward the port of its --listen in the router's settings.")
     if file is None:
         charters = read_draft(copy.charters).charters
-        own = next(each for each in charters.current.standbys if _peer(each) == copy.state.peer)
+        own = standby_key(charters.current, copy.state.peer)
         draft = signed_draft(takeover_charter(charters, own, time.time()), charters.envelopes, key)
     else:
         draft = read_files([file])
@@ -177,12 +177,6 @@ def take_over(
     _call(address, m.TakeOver(charters=draft.charters.envelopes, catch_up=catch_up))
     _await_store(folder, address)
     say("This machine has the community's store. PNodes and the other standbys follow it; `dcnr status` shows them.")
-
-
-def _peer(key: str) -> str:
-    from dcnr.membership.identity import peer_of
-
-    return peer_of(bytes.fromhex(key))
 
 
 def _await_store(folder: Path, address: str) -> None:
@@ -200,7 +194,9 @@ def _await_store(folder: Path, address: str) -> None:
 
 
 def block(
-    name: Annotated[str, typer.Argument(help="The person's name, or the key.")],
+    name: Annotated[
+        str | None, typer.Argument(help="The person's name, or the key. Without it, people are listed.")
+    ] = None,
     undo: Annotated[bool, typer.Option("--undo", help="Accept the key again.")] = False,
     home: HomeOption = None,
 ) -> None:
@@ -208,25 +204,31 @@ def block(
     from contextlib import suppress
 
     from dcnr.errors import AlreadyExists
-    from dcnr.people.directory import KEY_PREFIX, Directory, key_sha256
+    from dcnr.people.directory import Directory, key_sha256
     from dcnr.session.standby import BLOCKED
     from dcnr.store.folder import FolderStore
-    from dcnr.store.mirror.markers import BEGUN
+    from dcnr.store.mirror.markers import BEGUN, SOURCE
 
     root = (home or standby_home()).absolute() / "store"
-    if not root.is_dir() or (root / BEGUN).exists():
-        raise UsageError(f"{root.parent} is not the home of a standby: give its --home, or use `dcnr people remove`")
+    if not (root / SOURCE).exists() or (root / BEGUN).exists():
+        raise UsageError(f"{root.parent} has no standby's copy: give its --home, or use `dcnr people remove`")
     mirror, directory = FolderStore(root), Directory()
     for entry in mirror.list_now(Directory.key(0).rstrip("0")):
         directory.take(mirror.get_now(entry))
-    is_key = name.startswith(KEY_PREFIX)
-    digest = key_sha256(name) if is_key else directory.find(name).key_sha256
+    people = {f"{BLOCKED}{person.key_sha256}": person for person in directory.people.values()}
+    if name is None:
+        blocked = mirror.list_now(BLOCKED)
+        for key, person in people.items():
+            say(printable(person.name) + "  (blocked)" * (key in blocked))
+        return
+    if (found := people.get(f"{BLOCKED}{key_sha256(name.strip())}") or directory.by_name(name)) is None:
+        raise UnknownName("this standby knows nobody with that name or key: `dcnr people block` lists its people")
     if undo:
-        mirror.delete_now(f"{BLOCKED}{digest}")
+        mirror.delete_now(f"{BLOCKED}{found.key_sha256}")
     else:
         with suppress(AlreadyExists):
-            mirror.create_now(f"{BLOCKED}{digest}", b"")
-    whose = "the key" if is_key else f"the key of {printable(name)}"
+            mirror.create_now(f"{BLOCKED}{found.key_sha256}", b"")
+    outcome = "accepted again" if undo else "refused"
     say(
-        f"{whose} is {'accepted again' if undo else 'refused'} at this standby, within seconds. Other gateways are not affected"
+        f"the key of {printable(found.name)} is {outcome} at this standby, within seconds. Other gateways are not affected"
     )

@@ -111,6 +111,7 @@ class _Lifetime:
                 )
             if problem != told and folder.peer not in community.standbys:
                 self._options.tell(told := problem)
+        self._options.tell(f"the charter names this machine, whose id in `dcnr status` is {folder.peer[:12]}")
         return community, addresses
 
     def _listens(self, commands: str) -> None:

@@ -32,7 +32,9 @@ def tell_mirrored(net: Client, part: str) -> Status | None:
         warn(f"the mirror {'has it' if state.behind_s == 0 else later}")
     lacking = [standby for standby in status.standbys if not standby.confirmed]
     for standby in lacking:
-        warn(f"standby {standby.peer[:12]} does not have it yet, and would serve without it ({described(standby)})")
+        is_new = standby.silent_s < 0 and not standby.addresses
+        lack = "will copy it" if is_new else "does not have it yet, and would serve as before"
+        warn(f"standby {standby.peer[:12]} {lack} ({described(standby)})")
     if status.standbys and not lacking:
         warn("every standby has it")
     return status

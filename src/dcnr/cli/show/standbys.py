@@ -31,7 +31,7 @@ def advise_founder(home: Path) -> None:
 def described(state: StandbyState) -> str:
     """One line about a standby's lag, the age of its copy, its queue and its reachability."""
     if state.silent_s < 0:
-        return "has not reported since this process started"
+        return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
     parts = (
         f"silent for {duration(state.silent_s)}" * (state.silent_s > _SILENT_S),
         "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind",

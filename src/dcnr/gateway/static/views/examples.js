@@ -60,7 +60,9 @@ function Own({ me, changes }) {
   const [said, setSaid] = useState("");
   const [load, loading] = useAction(async (shown = []) => {
     const page = await send(`api/v1/submissions?before=${shown.at(-1)?.number ?? 0}`);
-    setList({ ...page, submissions: [...shown, ...page.submissions] });
+    // The numbers of waiting examples change when an older one is withdrawn.
+    const unseen = page.submissions.filter(({ id }) => !shown.some((one) => one.id === id));
+    setList({ ...page, submissions: [...shown, ...unseen] });
   });
   const [withdraw, { busy, error }] = useAction(async (submission) => {
     if (!confirm(`Withdraw ${submission ? "this example" : `all ${number(list.total)} of your examples`}? ${WITHDRAW}`)) return;
