@@ -245,7 +245,9 @@ class Script:
             return not follower.state().problem
         if site.machine is None or site.store != store.name or site.disk.listed(QUEUE):
             return True
-        return not site.machine.ready or bool(follower and (follower.link is None or site.machine.stale))
+        if follower is None:
+            return not site.machine.ready
+        return follower.link is None or bool(site.machine.stale) or site.machine.age_s > BOUND_S - SETTLE_S
 
     async def _serve_without(self, store: Site) -> None:
         """Checks that a standby serves without the store: it knows a new key, places a replica of ``current``, and replaces it."""
