@@ -59,8 +59,8 @@ class Club:
     def start_standby(self, name):
         return self._start(name, "standby", self.invite, "--http", "127.0.0.1:0")
 
-    def start_pnode(self, name, *options):
-        return self._start(name, "pnode", "--bootstrap", self.invite, "--threads", "1", *options)
+    def start_pnode(self, name, *options, invite=None):
+        return self._start(name, "pnode", "--bootstrap", invite or self.invite, "--threads", "1", *options)
 
     def copied(self, *standbys):
         """Waits until these standbys can serve the store as it is now."""
@@ -131,6 +131,8 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     run("identity", "show", "--home", "stranger")
     unsigned = run("store", "take-over", "--home", one.home, "--catch-up", "--key", "stranger/key", code=1)
     assert "Later changes are missing" in " ".join(unsigned.output.split())
+    assert "not the key of a governor" in unsigned.output
+    assert "charter-3-2.json" in run("store", "take-over", "--home", one.home, "--key", "stranger/key", code=1).output
     run("charter", "sign", "charter-3.json")
     run("store", "take-over", "charter-3.json", "--home", one.home)
     assert [person.name for person in call(one, m.ListPeople()).people] == ["Ana"]
@@ -144,8 +146,15 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
 def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(processes):
     club = Club(processes, "standby")
     standby, liar = club.start_standby("standby"), club.start_pnode("liar", "--misbehave", "responses")
-    auditors = [club.start_pnode(name) for name in ("trusted", "honest")]
-    run("trust", "issue", auditors[0].peer, "--network", club.founder.address)
+    trusted = json.loads(run("invite", "--trusted", "--json", "--network", club.founder.address).stdout)["invite"]
+    club.copied(standby)
+    auditors = [club.start_pnode("trusted", invite=trusted), club.start_pnode("honest")]
+    # It registers at the standby before that has copied its admission.
+    until(
+        lambda: (
+            [one.descriptor.peer for one in call(standby, m.ListNodes()).nodes if one.operator] == [auditors[0].peer]
+        )
+    )
     with dcnr.connect(club.founder.address) as client:
         client.add_release(Half(SHORT, b""), name="words")
         client.promote("words")

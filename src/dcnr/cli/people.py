@@ -15,6 +15,8 @@ from dcnr.cli.show.output import moment, number, print_fields, print_json, print
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
 
+_BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
+
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
 app.command("block")(block)
 
@@ -63,7 +65,7 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
                     "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
                 )
             warn_of_plain_http(base)
-        if status := tell_mirrored(net, "people"):
+        if status := tell_mirrored(net, "people", _BLOCK * renew):
             warn_of(reachability_warnings(status))
 
 
@@ -99,4 +101,4 @@ def remove(
         removed = net.remove_person(name, withdraw=withdraw)
         submissions = "are deleted" if withdraw else "stay"
         print_result(json, {"removed": removed}, f"{removed} is removed; the submissions {submissions}")
-        tell_mirrored(net, "people")
+        tell_mirrored(net, "people", _BLOCK)

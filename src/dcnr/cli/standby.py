@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import threading
 import time
@@ -145,7 +146,7 @@ def take_over(
     Changes that the standby has not copied are lost. The command refuses while the store answers, or if a standby that answers is fresher.
     """
     from dcnr.protocol import messages as m
-    from dcnr.system.charter_files import read_draft
+    from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.takeover import takeover_charter
 
     folder = home or standby_home()
@@ -172,11 +173,17 @@ def take_over(
         draft = read_files([file])
     print_changes(draft)
     if draft.proposal is not None:
-        say_next(draft, file or write_new(Path(f"charter-{draft.newest.charter.version}.json"), draft))
-        raise Refused("nothing has changed yet: give a governor's --key FILE, or the file with all signatures")
+        if key is not None and file is None and draft.envelopes[-1] == seal(draft.newest.charter.to_bytes()):
+            warn(f"{key} is not the key of a governor.")
+        names = (Path(f"charter-{draft.newest.charter.version}{f'-{n}' * (n > 1)}.json") for n in itertools.count(1))
+        say_next(draft, file := file or write_new(next(name for name in names if not name.exists()), draft))
+        raise Refused(f"nothing has changed yet: give a governor's --key FILE, or {file} with all signatures")
     _call(address, m.TakeOver(charters=draft.charters.envelopes, catch_up=catch_up))
     _await_store(folder, address)
     say("This machine has the community's store. PNodes and the other standbys follow it; `dcnr status` shows them.")
+    warn(
+        "Give people the address of this gateway, and new members a new invite: older ones may only name the former store."
+    )
 
 
 def _await_store(folder: Path, address: str) -> None:

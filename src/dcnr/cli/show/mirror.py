@@ -18,8 +18,9 @@ def lag(state: MirrorState) -> str:
     return printable(f"{behind}: {state.problem}" if state.problem else behind)
 
 
-def tell_mirrored(net: Client, part: str) -> Status | None:
-    """After a change that a user has asked for, says whether the mirror and the standbys have it. Returns the network's status, if any."""
+def tell_mirrored(net: Client, part: str, advice: str = "") -> Status | None:
+    """After a change that a user has asked for, says whether the mirror and the standbys have it. Returns the network's status, if any.
+    ``advice`` is printed if a standby lacks it."""
     try:
         status = net.status(part)
     except Unavailable:
@@ -35,6 +36,8 @@ def tell_mirrored(net: Client, part: str) -> Status | None:
         is_new = standby.silent_s < 0 and not standby.addresses
         lack = "will copy it" if is_new else "does not have it yet, and would serve as before"
         warn(f"standby {standby.peer[:12]} {lack} ({described(standby)})")
+    if lacking and advice:
+        warn(advice)
     if status.standbys and not lacking:
         warn("every standby has it")
     return status

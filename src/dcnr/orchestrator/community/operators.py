@@ -90,6 +90,12 @@ class Operators:
         if self._complete and not node.operator_known:
             self._effects.flows.start(self._recognise(peer, node))
 
+    def recognise_again(self) -> None:
+        """Looks up the PNodes without a known invite again: one may register at a standby before the mirror has its admission."""
+        for peer, node in self._effects.nodes.items():
+            if node.operator_known and not node.invite:
+                self._effects.flows.start(self._recognise(peer, node))
+
     async def _recognise(self, peer: PeerId, node: Node) -> None:
         key, invite = await self._admissions.member(peer)
         if self._effects.nodes.get(peer) is node:

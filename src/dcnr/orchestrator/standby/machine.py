@@ -80,7 +80,9 @@ class StandbyMachine(OrchestratorMachine):
             case MirrorCompleted(store=store, age_s=age_s):
                 self._age.copied(now, effects.unix_s(), store, age_s)
                 assert self._admissions is not None
+                assert self._operators is not None
                 effects.flows.start(self._admissions.refresh())
+                self._operators.recognise_again()
             case StoreSeen():
                 self._seen = event
                 self._pnodes.tell_others(event.addresses, self._pnodes.standbys)
