@@ -206,3 +206,12 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
         "PROVEN WRONG"
         in CliRunner().invoke(app, ["trust", "check", description.stem, "--network", club.founder.address]).output
     )
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(120)
+def test_a_standby_ends_when_the_charter_removes_it(processes):
+    club = Club(processes, "standby")
+    club.copied(standby := club.start_standby("standby"))
+    run("charter", "propose", "--remove-standby", standby.peer[:12], "--network", club.founder.address)
+    assert standby.process.wait() == 1

@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from dcnr.client.connect import AsyncClient
 from dcnr.config import LIMITS
-from dcnr.errors import DCNRError, UsageError
+from dcnr.errors import DCNRError, Refused, UsageError
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.platform import processes
 from dcnr.protocol.messages import Message
@@ -55,7 +55,7 @@ class _Lifetime:
         self._listening, self._is_store, self._stopping = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def run(self) -> int:
-        folder, options = self._folder, self._options
+        folder, options, key = self._folder, self._options, self._folder.key.key.hex()
         mirror = await open_store(str(options.home / "store"), os.environ)
         gateway = asyncio.create_task(self._gateway())
         gateway.add_done_callback(self._gateway_ended)
@@ -63,12 +63,16 @@ class _Lifetime:
             while True:
                 processes.on_stop_in(asyncio.get_running_loop(), lambda number: end_process(0))
                 community, addresses = await self._named()
-                if has_taken_over(community.charters, folder.key.key.hex()):
+                if has_taken_over(community.charters, key):
                     return await self._as_store(mirror, community)
                 standby = StandbyProcess(options, folder, community, address_of(options.gateway.listen, self._listener))
                 code = await standby.run(mirror, addresses, self._commands, self._sink, self._listens)
                 if not standby.restarts:
                     return code
+                if folder.peer not in community.standbys and not has_taken_over(community.charters, key):
+                    raise Refused(
+                        f"the charter no longer names this standby. To remove its copy, delete {options.home}"
+                    )
                 folder.continue_above(folder.incarnation.boot)
         finally:
             self._stopping.set()
