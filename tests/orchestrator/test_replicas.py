@@ -374,6 +374,18 @@ def test_lost_and_paused_pnodes_are_replaced() -> None:
     assert (bench.ready(), bench.serving()) == (["c"], ["c"])
 
 
+def test_the_replica_that_a_paused_pnode_has_ended_does_not_count_as_loading() -> None:
+    bench = Bench()
+    only = bench.join("a")
+    bench.follow()
+    bench.report(only)
+    bench.effects.nodes[only].leaving, bench.effects.nodes[only].servings = True, ()
+    bench.look()
+    (told,) = bench.told.values()
+    assert not told.replicas
+    assert "paused" in told.reason
+
+
 def test_a_pnode_that_returns_with_its_replica_answers_while_the_replacement_loads() -> None:
     bench = Bench()
     first, second = bench.join("a", 9.0), bench.join("b", 8.0)

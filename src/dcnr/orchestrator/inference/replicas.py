@@ -246,6 +246,9 @@ class ReplicaSet:
                 self._dismiss(peer, "its results differ from those of others")
                 return
             state = next((state for state in node.servings if state.serving == replica.serving), None)
+            if state is None and node.leaving:  # Clients and standbys would wait for it as for one that loads.
+                self._dismiss(peer, "it is paused or leaves")
+                return
             if state is not None and state.state == "ending" and not node.leaving:
                 # It can only restart after its last requests, which may take minutes.
                 del replica.hosts[host]
