@@ -280,8 +280,12 @@ class LocalNetwork:
             for child in (*self.pnodes, *self.gateways):
                 self._wait_ready(child)
                 self._on_start(child)
-        except BaseException:
+        except BaseException as error:
+            orchestrators = list(self.orchestrators)
             self.stop()
+            for child in orchestrators:  # A store may only learn from its first peers that it was replaced.
+                if isinstance(error, Unavailable) and child.ready and child.process.returncode == 1:
+                    raise Unavailable(f"{child.title} ended right after its start:\n{child.log_tail()}") from error
             raise
 
     # --- queries -------------------------------------------------------------------------------------------
