@@ -125,6 +125,8 @@ class Club:
         """The newest long-running command of each machine, by the machine's name."""
         self.acknowledged = []
         """The ids of the submissions that a gateway has accepted from Cem."""
+        self._chats = {gateway: [] for gateway in self.at_standbys}
+        """For each standby, the status and the seconds of Ben's chats so far."""
         self._numbers = itertools.count()
 
     def found(self):
@@ -204,6 +206,15 @@ class Club:
         note(f"{when}: a new chat is answered after {north_s:.1f} s, and after {south_s:.1f} s behind the NAT")
         return max(north_s, south_s)
 
+    def slowest_chat_s(self):
+        """Waits for Ben's next chat at each standby. Checks that all so far were answered, and returns the longest wait."""
+        counts = {gateway: len(chats) for gateway, chats in self._chats.items()}
+        until(lambda: all(len(self._chats[gateway]) > count for gateway, count in counts.items()))
+        statuses, seconds = zip(*itertools.chain(*self._chats.values()), strict=True)
+        assert set(statuses) == {200}
+        note(f"the slowest of {len(seconds)} chats at the standbys took {max(seconds):.1f} s")
+        return max(seconds)
+
     def submit(self, gateway):
         status, reply = gateway.submit(self.cem, f"Question {next(self._numbers)}?")
         assert status == 200, (gateway.name, reply)
@@ -217,9 +228,11 @@ class Club:
 
         def chat(gateway):
             while not ended.wait(2):
+                began, status = time.monotonic(), 0
                 with suppress(OSError, http.client.HTTPException):
                     status, reply = gateway.ask(self.ben, timeout_s=20)
                     assert status != 200 or reply["choices"][0]["message"]["content"] == self.answer
+                self._chats.get(gateway, []).append((status, time.monotonic() - began))
 
         def submit(first):
             attempt, question = 0, f"Question {next(self._numbers)}?"

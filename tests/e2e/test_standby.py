@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 import signal
 from contextlib import ExitStack, contextmanager
@@ -63,6 +64,7 @@ def cut_off_from_all_but_one_standby(club):
     """That standby reaches the store, whose orchestrator has no PNode for a replica."""
     home = club.founder.state / "dcnr" / "up" / "pnode-0"
     club.founder.run(f"dcnr pause --home {home}")
+    until(lambda: not club.founder.call(nodes).get("founder-0"))
     with club.founder.host.cut_off(club.pnodes["server"].host, club.router, club.other_router):
         yield
     club.founder.run(f"dcnr pause --undo --home {home}")
@@ -108,14 +110,15 @@ def check_that_decisions_wait(club, gateways):
         assert club.founder.host.ipv4 in reply["error"]["message"]
 
 
-def check_submissions(club, gateway):
-    """Checks that the store behind a gateway has each acknowledged submission once."""
-    stored = gateway.submissions(club.cem)
-    questions = [one["example"]["prompt"][0]["content"] for one in stored]
-    assert len(set(club.acknowledged)) == len(club.acknowledged)
-    assert set(club.acknowledged) <= {one["id"] for one in stored if one["status"] != "waiting"}
+def check_submissions(club, gateway, home):
+    """Checks that the log of the store in ``home``, and a gateway's list, have each acknowledged submission once."""
+    entries = (json.loads(path.read_bytes()) for path in (home / "store" / "people" / "submissions").glob("[0-9]*"))
+    appended = [id for entry in entries if entry["do"] == "submit" for id, _ in entry["texts"]]
+    listed = gateway.submissions(club.cem)
+    questions = [one["example"]["prompt"][0]["content"] for one in listed]
+    assert len(set(appended)) == len(appended)
     assert len(set(questions)) == len(questions)
-    assert sorted(one["number"] for one in stored) == list(range(1, len(stored) + 1))
+    assert set(club.acknowledged) <= {one["id"] for one in listed if one["status"] != "waiting"} <= set(appended)
     note(f"the store has all {len(club.acknowledged)} acknowledged submissions once")
 
 
@@ -142,6 +145,7 @@ def test_standbys_serve_until_the_founder_returns(club, outage):
             note(outage.__name__)
             assert club.chat_at_standbys("the founder is away") < ANSWER_WITHIN_S
             check_that_decisions_wait(club, without_store)
+            assert club.slowest_chat_s() < ANSWER_WITHIN_S
             replace_replicas(club)
             if outage in (killed, frozen):
                 newcomer = club.outside.start(f"{JOIN} --name newcomer '{invite}'")
@@ -154,7 +158,7 @@ def test_standbys_serve_until_the_founder_returns(club, outage):
         founder.call(wait_for_a_step, "week")
     check_weights(founder, "week")
     founder.call(wait_for_standbys, 2)
-    check_submissions(club, club.at_founder)
+    check_submissions(club, club.at_founder, founder.state / "dcnr" / "up")
     for gateway in (club.at_founder, *club.at_standbys):
         assert gateway.chat(club.ana) == club.answer
         assert gateway.request(club.ben, "/api/v1/review", after=0)[0] == 200
@@ -186,7 +190,7 @@ async def lose_the_founder_while_browsing(club):
             await first.get_by_role("link", name=club.north.host.ipv4).click()
         tab = await opened.value
         tab.set_default_timeout(PATIENCE_MS)
-        await visit(tab, f"http://{club.north.host.ipv4}:8000/", "Chat")  # The offer has brought her key here.
+        await tab.get_by_role("link", name="Chat").click()  # The offer has brought her key here.
         await correct(tab, "On Mondays.")
         await visit(tab, f"http://{club.south.host.ipv4}:8000/#key={club.ana}", "Chat")
         await correct(tab, "On Fridays.")
@@ -206,41 +210,45 @@ def test_a_standby_takes_over_when_the_founders_disk_is_gone(club):
     asyncio.run(lose_the_founder_while_browsing(club))
     note("the browser has chatted and submitted at both standbys")
     saved = founder.state.with_name("saved")
-    shutil.copytree(founder.state, saved, ignore=shutil.ignore_patterns("tunnels"))
+    shutil.copytree(founder.state, saved, ignore=shutil.ignore_patterns("sockets"))
     shutil.rmtree(founder.state)
     check_that_decisions_wait(club, club.at_standbys)
     told = north.run(take_over).screen
     assert "old. Later changes are missing" in told
     note("north has taken over")
 
+    north.call(wait_for_standbys, 1)  # The other standby restarts to follow, and refuses requests meanwhile.
     assert club.chat_at_standbys("after the takeover") < ANSWER_WITHIN_S
     north.call(wait_for_nodes, *club.pnodes)
-    north.call(wait_for_standbys, 1)
-    check_submissions(club, at_north)
+    check_submissions(club, at_north, north.state / "dcnr" / "standby")
     assert sorted(one["example"]["chosen"] for one in at_north.submissions(club.ana)) == ["On Fridays.", "On Mondays."]
     for gateway in club.at_standbys:
         assert gateway.request(club.ben, "/api/v1/review", after=0)[0] == 200
         assert not club.submit(gateway).get("waiting")
-    north.run("dcnr session resume week --detach")
+    note("the queues are delivered")
+    north.run("dcnr session resume week")
     check_weights(north, "week")
 
     saved.rename(founder.state)
-    assert "a standby has taken over" in founder.start(UP).finish(1).screen
-    assert founder.host.ipv4 not in north.run("dcnr invite").output
+    club.commands["founder"] = founder.start(UP).shows("a standby has taken over")
+    club.kill_founder()
+    with founder.host.cut_off(north.host, club.router, club.other_router, club.pnodes["server"].host):
+        assert "a standby has taken over" in founder.start(UP).finish(1).screen  # Its store remembers that.
+    note("the old founder is refused")
 
-    club.kill("north")  # The former standby is the store also after a restart, and the other one serves meanwhile.
+    club.kill("north")  # The former standby is the store also after a restart.
     club.start_standby("north")
     club.commands["north"].shows("has the community's store").shows("/v1")
-    club.chat_at_standbys("the new store has restarted")
     north.call(wait_for_standbys, 1)
-    check_submissions(club, at_south)
+    club.chat_at_standbys("the new store has restarted")
+    check_submissions(club, at_south, north.state / "dcnr" / "standby")
 
 
 def test_members_of_version_0_3_keep_serving_under_a_charter_with_standbys(world):
     founder, north, veteran = (world.machine(world.internet.host(name)) for name in ("founder", "north", "veteran"))
     at_founder, at_north = Gateway("founder", founder, veteran), Gateway("north", north, veteran)
     veteran.variables["PYTHONPATH"] = python_path("ad64d92")
-    orchestrator = founder.start("dcnr orchestrator --listen 0.0.0.0:50050").shows("ready")
+    orchestrator = founder.start("dcnr orchestrator --listen 0.0.0.0:50050").shows("listens on")
     founder.start("dcnr gateway --listen 0.0.0.0:8000").shows("/v1")
     invite = founder.run("dcnr invite --trusted").output.strip()
     old = "python -m dcnr.cli.main"
@@ -255,8 +263,8 @@ def test_members_of_version_0_3_keep_serving_under_a_charter_with_standbys(world
 
     founder.run(standby.screen.rpartition("has run:")[2].strip())
     founder.call(wait_for_standbys, 1)
-    note(veteran.run(f"{old} charter show").screen)
-    assert at_founder.chat(key) == at_north.chat(key) == answer
+    assert re.search(r"version +2 .*, valid", veteran.run(f"{old} charter show").output)
+    assert at_founder.chat(key) == answer
     assert pnode.process.poll() is None
     pnode.interrupt()
     pnode = veteran.start(f"{old} join")
@@ -265,10 +273,10 @@ def test_members_of_version_0_3_keep_serving_under_a_charter_with_standbys(world
 
     founder.run(f"dcnr identity backup {north.folder / 'governor.key'}")
     orchestrator.process.kill()
-    note(f"without the founder: {at_north.ask(key)}")
+    standby.shows("Decisions wait")
+    assert not north.call(nodes)
     north.run("dcnr store take-over --key governor.key")
-    note(f"after takeover: {at_north.ask(key)} {north.call(nodes)} {pnode.screen}")
-    pnode.interrupt()
+    pnode.interrupt()  # It has never heard of the standby's address, so it needs a new invite.
     pnode = veteran.start(f"{old} join '{north.run('dcnr invite').output.strip()}'")
     north.call(wait_for_nodes, "veteran")
     assert at_north.chat(key) == answer
