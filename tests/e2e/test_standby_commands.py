@@ -20,6 +20,8 @@ from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT, audited, signed
 from tests.waiting import until
 
+LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"
+
 
 def run(*words, code=0):
     done = CliRunner().invoke(app, [str(word) for word in words])
@@ -57,7 +59,7 @@ class Club:
         self.founder = self._start("orchestrator", "orchestrator", "--charter", "charter.json")
 
     def start_standby(self, name):
-        return self._start(name, "standby", self.invite, "--http", "127.0.0.1:0")
+        return self._start(name, "standby", self.invite, "--http", "127.0.0.1:0", *LIMITS)
 
     def start_pnode(self, name, *options, invite=None):
         return self._start(name, "pnode", "--bootstrap", invite or self.invite, "--threads", "1", *options)

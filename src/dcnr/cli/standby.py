@@ -65,9 +65,11 @@ def standby(
     allow_origin: AllowOriginOption = "",
     disk: Annotated[str, typer.Option(metavar="SIZE", help="Limit for the mirror, such as 20G. Default: none.")] = "",
     up: Annotated[
-        str, typer.Option(metavar="RATE", help="Upload limit for weights and relaying, such as 5Mbit/s.")
+        str, typer.Option(metavar="RATE", help="Bytes per second to send, for weights and relaying, such as 600K.")
     ] = "",
-    down: Annotated[str, typer.Option(metavar="RATE", help="Download limit for the mirror and relaying.")] = "",
+    down: Annotated[
+        str, typer.Option(metavar="RATE", help="Bytes per second to receive, for the mirror and relaying.")
+    ] = "",
     pnode_home: Annotated[
         Path | None, typer.Option(help="Home of a PNode whose cached weights are used. Default: that of `dcnr join`.")
     ] = None,

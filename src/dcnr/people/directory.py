@@ -142,8 +142,11 @@ class Directory(LogState):
     def rows(self) -> Iterator[Entry]:
         yield from ({"do": "gateway", "url": url, "public": public} for public, url in self._urls.items())
         for one in (self.owner, *self.removed.values(), *self.people.values()):
-            added = {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
-            changes = [{"do": "consent", "named": one.named}, *({"do": "tie", "invite": id} for id in one.invites)]
+            added: Entry = {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
+            changes: list[Entry] = [
+                {"do": "consent", "named": one.named},
+                *({"do": "tie", "invite": id} for id in one.invites),
+            ]
             entries = [added] * (one is not self.owner) + changes + [{"do": "remove"}] * (one.id in self.removed)
             yield from (entry | {"person": one.id} for entry in entries)
 

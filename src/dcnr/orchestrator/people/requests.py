@@ -52,7 +52,8 @@ class People:
 
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
-        for log in cycle((self._directory, self._votes, self._submissions.log)):
+        logs: tuple[StoredLog[Any], ...] = self._directory, self._votes, self._submissions.log
+        for log in cycle(logs):
             with suppress(Unavailable):
                 await log.fresh()
             await self._effects.pause(self._effects.limits.mirror_interval_s)
