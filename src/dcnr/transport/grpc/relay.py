@@ -168,6 +168,8 @@ class Relay:
             attached.callers -= Counter((caller,))
 
     async def _accept(self, to: str, context: Any) -> None:
+        # Otherwise the other end's first write sends it, and if that is canceled, gRPC sends it again and logs an error.
+        await context.send_initial_metadata(())
         connection = self._waiting.pop(to, None)
         if connection is None or connection.accepted.done():
             raise Refused("the connection has been given up")
