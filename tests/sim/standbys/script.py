@@ -257,11 +257,20 @@ class Script:
             return
         site = self.draw.choice(standbys)
         await self._call(store, m.ChangePerson(action="add", name="last", key_sha256=key_sha256("last")))
-        await asyncio.gather(*(self._call(store, m.GetStatus(mirrored=part)) for part in ("people", "current")))
+        await asyncio.gather(*(self._confirmed(store, site, part) for part in ("people", "current")))
         current = sha256_of((await self._call(store, m.ListReleases(name="current"))).releases[0].description)
         world.stop(store, "killed")
         await self._call(site, m.GetProfile(key="last"))
         await self.replace_replica(site, current)
+
+    async def _confirmed(self, store: Site, site: Site, part: str) -> None:
+        """Waits until a standby confirms a part of the store. The store does not wait for one that has only just woken up."""
+        for _ in range(3):
+            status = await self._call(store, m.GetStatus(mirrored=part))
+            if any(state.confirmed for state in status.standbys if state.peer == site.peer):
+                return
+            await elapse(self.world.limits.standby_silence_s)
+        raise Violation("LiveAndCalm", f"{site.name} does not confirm {part}")
 
     async def replace_replica(self, site: Site, release: str = "") -> None:
         """Waits at a site for a replica of ``current``, which must be ``release`` if that is given, kills it, and waits for another."""
