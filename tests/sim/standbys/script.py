@@ -176,10 +176,14 @@ class Script:
         world.unpause(process)
 
     def _set_clock(self, process: Process) -> None:
-        """May set a standby's wall clock by a day. Less than its downtime could not be detected."""
+        """May set a standby's wall clock by a day. Two changes would hide time from any program: one of less than a downtime, and one
+        backward between a sleep and the process's next look at the clock."""
         if isinstance(process, Site) and process.follower is not None and self.draw.random() < 0.3:
+            step_s = self.draw.choice((-DAY_S, DAY_S))
+            if step_s < 0 and process.machine is not None and process.night_seen_s != self.world.night_s:
+                return
             self.counts["set clocks"] += 1
-            process.clock_error_s += self.draw.choice((-DAY_S, DAY_S))
+            process.clock_error_s += step_s
             self.world.notify(process, Tick())
 
     async def _part(self, site: Site) -> None:

@@ -51,6 +51,8 @@ class Site(Process):
         self.loop = ProcessLoop(world, self)
         self.follower: Follower | None = None
         self.clock_error_s = 0
+        self.night_seen_s = 0.0
+        """The world's ``night_s`` when the state machine has last read its wall clock."""
         self.listed_unix_s = 0.0
         """The true time at which this standby has last got a listing, so that its copy cannot be younger."""
         self.pins: set[str] = set()
@@ -60,6 +62,10 @@ class Site(Process):
 
     def unix_s(self, now: float = 0.0) -> float:
         return float(self.world.unix_s + self.clock_error_s)
+
+    def _read_clock(self, now: float) -> float:
+        self.night_seen_s = self.world.night_s
+        return self.unix_s()
 
     @property
     def store(self) -> str:
@@ -114,7 +120,7 @@ class Site(Process):
 
     def _new(self, start: StartArguments) -> Any:
         world, member = self.world, self.world.member(self, start)
-        options = start.for_orchestrator() | member | {"signer": self.signer, "wall_clock": self.unix_s}
+        options = start.for_orchestrator() | member | {"signer": self.signer, "wall_clock": self._read_clock}
         self.record = member["presence"].record
         if self.follower is None:
             return world.machines.orchestrator(limits=world.limits, lineage=self.lineage, **options)
