@@ -1,10 +1,13 @@
 // A model's answer as Markdown. HTML and images in it stay text, and DOMPurify removes all but a few elements.
-import { html, useMemo } from "./vendor/htm-preact.js";
+import { html, useMemo, useState } from "./vendor/htm-preact.js";
 import { Marked } from "./vendor/marked.js";
+import { Cited } from "./sources.js";
 
+const CITATION = /(\[\d+(?:, ?\d+)*\])/;
 const escaped = (text) => text.replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
 const marked = new Marked({
   breaks: true,
+  tokenizer: { def: (text) => (/^ *\[\d+\]:/.test(text) ? undefined : false) }, // `[1]: Rules` must not turn citations into links.
   renderer: {
     html: ({ text, block }) => (block ? `<p class="verbatim">${escaped(text)}</p>` : escaped(text)),
     text: (token) => (token.escaped ? escaped(token.text) : false), // Marked trusts what follows a tag such as <script>.
@@ -23,9 +26,26 @@ DOMPurify.addHook("afterSanitizeAttributes", (node) => {
   if (node.className !== "verbatim") node.removeAttribute("class");
 });
 
-function rendered(text) {
+// Returns the nodes for a citation such as `[1, 2]`: a button for each number that names one of `sources`.
+function cited(citation, sources) {
+  const button = (number) => Object.assign(document.createElement("button"), { className: "citation", value: number, textContent: `[${number}]` });
+  const numbers = citation.match(/\d+/g);
+  return numbers.some((number) => sources[number - 1]) ? numbers.map((number) => (sources[number - 1] ? button(number) : `[${number}]`)) : [citation];
+}
+
+// Citations are added after sanitizing, which allows no button, so a model cannot write one. Nor can a link pose as one.
+function cite(body, sources) {
+  for (const link of body.querySelectorAll("a"))
+    if (CITATION.test(`[${link.text}]`)) link.replaceWith(`${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`);
+  for (const node of [...body.querySelectorAll(":not(a, a *, code)")].flatMap((element) => [...element.childNodes]))
+    if (node instanceof Text) node.replaceWith(...node.data.split(CITATION).flatMap((piece, at) => (at % 2 ? cited(piece, sources) : piece)));
+}
+
+function rendered(text, sources) {
   try {
-    return DOMPurify.sanitize(marked.parse(text), ALLOWED).replaceAll("<pre>", '<pre><button type="button" aria-label="Copy the code">Copy</button>');
+    const body = DOMPurify.sanitize(marked.parse(text), { ...ALLOWED, RETURN_DOM: true });
+    if (sources) cite(body, sources);
+    return body.innerHTML.replaceAll("<pre>", '<pre><button type="button" aria-label="Copy the code">Copy</button>');
   } catch {
     return `<p class="verbatim">${escaped(text)}</p>`; // It is nested too deeply.
   }
@@ -40,6 +60,15 @@ export function copy(text, button) {
   setTimeout(() => (button.textContent = "Copy"), 1500);
 }
 
-const onClick = ({ target }) => target.matches("pre > button") && copy(target.nextSibling.textContent, target);
-
-export const Markdown = ({ text }) => html`<div class="markdown" dir="auto" onClick=${onClick} dangerouslySetInnerHTML=${{ __html: useMemo(() => rendered(text), [text]) }} />`;
+// `sources`: the passages that the model was given, in the order of their numbers.
+export function Markdown({ text, sources }) {
+  const [opened, setOpened] = useState(null);
+  const __html = useMemo(() => rendered(text, sources), [text, sources?.map(Boolean).join()]);
+  function onClick({ target }) {
+    if (target.matches("pre > button")) copy(target.nextSibling.textContent, target);
+    if (target.matches(".citation")) setOpened(sources[target.value - 1]);
+  }
+  return html`
+    <div class="markdown" dir="auto" onClick=${onClick} dangerouslySetInnerHTML=${{ __html }} />
+    ${opened && html`<${Cited} source=${opened} onClose=${() => setOpened(null)} />`}`;
+}

@@ -2,6 +2,7 @@
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { send, useAction } from "./live.js";
 import { Failure } from "./parts.js";
+import { Passages } from "./sources.js";
 import { count, number } from "./words.js";
 
 const SHOWN = 3;
@@ -15,6 +16,7 @@ export const Example = ({ example }) =>
     ? html`
       <div class="example">
         ${example.prompt.map(({ role, content }) => html`<${Text} label=${ROLES[role]}>${content}<//>`)}
+        <${Passages} ids=${example.passages} />
         ${example.rejected && html`<${Text} label="Bad answer" tone="bad">${example.rejected}<//>`}
         ${example.chosen && html`<${Text} label="Good answer" tone="good">${example.chosen}<//>`}
       </div>`
