@@ -7,8 +7,8 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
-from dcnr.client.releases import ReleaseRequests
 from dcnr.errors import UnknownName, UsageError
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.people.votes import QUOTA
@@ -31,7 +31,7 @@ class PersonalKey:
     """The addresses of the standbys' gateways, at which the key works too."""
 
 
-class PeopleRequests(ReleaseRequests):
+class PeopleRequests(DocumentRequests):
     """The client's methods that manage people and votes."""
 
     async def add_person(self, name: str, *, renew: bool = False) -> PersonalKey:

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import InvalidData
+from dcnr.ids import is_sha256
+from dcnr.people.documents import PASSAGE_ID
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -18,6 +20,8 @@ BATCH_EXAMPLES = 1000
 """Most examples in one request. They become one log entry of 70 KB."""
 BATCH_BYTES = 3 << 20
 """Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
+EXAMPLE_PASSAGES = 8
+"""Most passages that an example refers to. A gateway gives a model fewer."""
 _ROLES = ("system", "user", "assistant")
 
 Message = Mapping[str, str]
@@ -31,6 +35,10 @@ class RatedExample:
     """The conversation before the answer. It ends with a message of the user."""
     chosen: str = ""
     rejected: str = ""
+    passages: tuple[str, ...] = ()
+    """Ids of the passages that came with the last question, in the order of their citation numbers."""
+    corrects: str = ""
+    """Id of the submission whose bad answer this one corrects."""
 
     @property
     def messages(self) -> tuple[Message, ...]:
@@ -43,7 +51,10 @@ class RatedExample:
         return [question_sha256(one["content"]) for one in self.prompt if one["role"] == "user"]
 
     def to_json(self) -> dict[str, Any]:
-        return {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}
+        value = {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}
+        # Empty references are left out, because the id of an example is the hash of this JSON.
+        references = {"passages": list(self.passages), "corrects": self.corrects}
+        return value | {name: reference for name, reference in references.items() if reference}
 
     def to_bytes(self, **more: str | int) -> bytes:
         """Returns the canonical JSON, with further fields."""
@@ -70,7 +81,10 @@ class RatedExample:
         chosen, rejected = (_text(value.get(name, "")).strip() for name in ("chosen", "rejected"))
         if chosen == rejected:
             raise InvalidData("the better answer is the same as the model's" if chosen else "the answer is empty")
-        example = RatedExample(prompt=prompt, chosen=chosen, rejected=rejected)
+        if (corrects := _text(value.get("corrects") or "")) and not (chosen and is_sha256(corrects)):
+            raise InvalidData("expected the id of a submission in corrects, together with a good answer")
+        passages = _passages(value.get("passages") or [])
+        example = RatedExample(prompt=prompt, chosen=chosen, rejected=rejected, passages=passages, corrects=corrects)
         try:
             size = len(example.to_bytes())
         except UnicodeEncodeError as error:
@@ -84,6 +98,16 @@ def _message(value: Any) -> Message:
     if not isinstance(value, dict) or value.get("role") not in _ROLES:
         raise InvalidData(f"expected messages with a content and one of the roles {', '.join(_ROLES)}")
     return {"role": value["role"], "content": _text(value.get("content"))}
+
+
+def _passages(value: Any) -> tuple[str, ...]:
+    if (
+        not isinstance(value, list)
+        or len(value) > EXAMPLE_PASSAGES
+        or not all(map(PASSAGE_ID.fullmatch, map(_text, value)))
+    ):
+        raise InvalidData(f"expected a list of up to {EXAMPLE_PASSAGES} passage ids in passages")
+    return tuple(value)
 
 
 def _text(value: Any) -> str:

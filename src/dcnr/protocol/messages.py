@@ -13,6 +13,7 @@ from dcnr.protocol.auditing import *
 from dcnr.protocol.base import *
 from dcnr.protocol.community import *
 from dcnr.protocol.data_parallel import *
+from dcnr.protocol.documents import *
 from dcnr.protocol.forward_passes import *
 from dcnr.protocol.frames import *
 from dcnr.protocol.gossip import *

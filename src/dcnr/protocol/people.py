@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.protocol.base import Message
+from dcnr.protocol.documents import DocumentRequest, ModerationRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +111,8 @@ class ListSubmissions(Message):
     key: str
     before: int = 0
     """Only submissions with a lower number; 0 = all."""
+    documents: bool = False
+    """Whether the caller can show documents. Otherwise the reply only has examples."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +124,10 @@ class ReviewSubmission(Message):
     """Id of the reviewed submission; '' = none."""
     approve: bool = False
     after: int = 0
+    reason: str = ""
+    """Why the submission is rejected, for its author."""
+    documents: bool = False
+    """Whether the caller can show documents. Otherwise the next submission is an example."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +173,8 @@ class RecordDataset(Message):
     """Ids of the submissions that are held out for the first time."""
     questions: tuple[str, ...] = ()
     """Hashes of the questions that are held out for the first time."""
+    documents: tuple[str, ...] = ()
+    """Ids of the documents whose passages the dataset holds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -223,6 +232,8 @@ class BallotPrepared(Message):
     """Hash of the question."""
     prompt: bytes
     """The messages of a held-out question as JSON; empty for the person's own."""
+    passages: tuple[str, ...] = ()
+    """Ids of the passages of a held-out question."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -267,5 +278,7 @@ PeopleRequest = (
     | PrepareBallot
     | CastBallot
     | GetProvenance
+    | DocumentRequest
+    | ModerationRequest
 )
-"""The requests of this module, without their replies."""
+"""The requests of this module and of :mod:`~dcnr.protocol.documents`, without their replies."""

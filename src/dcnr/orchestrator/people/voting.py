@@ -84,12 +84,18 @@ class Voting:
         vote = (await self.votes.fresh()).find(0)
         if obstacle := vote.obstacle(person, message.question):
             raise Refused(obstacle)
-        question, prompt = message.question, b""
+        question, prompt, passages = message.question, b"", tuple[str, ...]()
         if not question:
             example = await self._held_out(vote, person)
             question, prompt = example.turns[-1], json.dumps(example.to_json()["prompt"]).encode()
+            passages = example.passages
         return m.BallotPrepared(
-            vote=vote.number, candidate=vote.candidate, current=vote.current, question=question, prompt=prompt
+            vote=vote.number,
+            candidate=vote.candidate,
+            current=vote.current,
+            question=question,
+            prompt=prompt,
+            passages=passages,
         )
 
     async def _held_out(self, vote: Vote, person: str) -> RatedExample:

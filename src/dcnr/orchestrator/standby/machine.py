@@ -26,9 +26,11 @@ _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions),
+    *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments),
 )
 _DECISIONS = {
-    "review": {"ReviewSubmission"},
+    "review": {"ReviewSubmission", "UndoReview", "SearchSubmissions", "ModerateSubmission"},
+    "adding a document": {"AddDocument", "UploadDocument"},
     "voting": {*BALLOT_CALLS, "OpenVote", "CloseVote", "FreezeCandidate"},
     "a change of the current model": {"PromoteSession", "RollBackModel"},
     "training": {"CreateNetwork", "CreateSession", "ControlSession", "SessionQuery", "FollowSession", "ListApproved"},

@@ -2762,24 +2762,30 @@ class WithdrawExamples(_message.Message):
     def __init__(self, key: _Optional[str] = ..., submissions: _Optional[_Iterable[str]] = ..., everything: bool = ...) -> None: ...
 
 class ListSubmissions(_message.Message):
-    __slots__ = ("key", "before")
+    __slots__ = ("key", "before", "documents")
     KEY_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     key: str
     before: int
-    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
+    documents: bool
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ...) -> None: ...
 
 class ReviewSubmission(_message.Message):
-    __slots__ = ("key", "submission", "approve", "after")
+    __slots__ = ("key", "submission", "approve", "after", "reason", "documents")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     APPROVE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     key: str
     submission: str
     approve: bool
     after: int
-    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ...) -> None: ...
+    reason: str
+    documents: bool
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: bool = ...) -> None: ...
 
 class ListApproved(_message.Message):
     __slots__ = ("after", "position")
@@ -2816,18 +2822,20 @@ class ApprovedList(_message.Message):
     def __init__(self, examples: _Optional[_Iterable[_Union[ApprovedExample, _Mapping]]] = ..., position: _Optional[int] = ..., version: _Optional[int] = ..., pending: _Optional[int] = ..., held_out_questions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RecordDataset(_message.Message):
-    __slots__ = ("dataset", "version", "position", "held_out", "questions")
+    __slots__ = ("dataset", "version", "position", "held_out", "questions", "documents")
     DATASET_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     HELD_OUT_FIELD_NUMBER: _ClassVar[int]
     QUESTIONS_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     dataset: str
     version: int
     position: int
     held_out: _containers.RepeatedScalarFieldContainer[str]
     questions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, dataset: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., held_out: _Optional[_Iterable[str]] = ..., questions: _Optional[_Iterable[str]] = ...) -> None: ...
+    documents: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, dataset: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., held_out: _Optional[_Iterable[str]] = ..., questions: _Optional[_Iterable[str]] = ..., documents: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FreezeCandidate(_message.Message):
     __slots__ = ("session", "step", "release", "quota")
@@ -2872,18 +2880,20 @@ class PrepareBallot(_message.Message):
     def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ...) -> None: ...
 
 class BallotPrepared(_message.Message):
-    __slots__ = ("vote", "candidate", "current", "question", "prompt")
+    __slots__ = ("vote", "candidate", "current", "question", "prompt", "passages")
     VOTE_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     QUESTION_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
+    PASSAGES_FIELD_NUMBER: _ClassVar[int]
     vote: int
     candidate: str
     current: str
     question: str
     prompt: bytes
-    def __init__(self, vote: _Optional[int] = ..., candidate: _Optional[str] = ..., current: _Optional[str] = ..., question: _Optional[str] = ..., prompt: _Optional[bytes] = ...) -> None: ...
+    passages: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, vote: _Optional[int] = ..., candidate: _Optional[str] = ..., current: _Optional[str] = ..., question: _Optional[str] = ..., prompt: _Optional[bytes] = ..., passages: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CastBallot(_message.Message):
     __slots__ = ("key", "vote", "receipt", "question", "pick", "candidate")
@@ -2908,6 +2918,118 @@ class GetProvenance(_message.Message):
     release: str
     promoted_only: bool
     def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
+
+class AddDocument(_message.Message):
+    __slots__ = ("text", "by")
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    text: bytes
+    by: str
+    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ...) -> None: ...
+
+class UploadDocument(_message.Message):
+    __slots__ = ("key", "text")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    text: bytes
+    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ...) -> None: ...
+
+class ListDocuments(_message.Message):
+    __slots__ = ("revision", "after")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    revision: str
+    after: int
+    def __init__(self, revision: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
+
+class DocumentInfo(_message.Message):
+    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_SHA256_FIELD_NUMBER: _ClassVar[int]
+    PASSAGES_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    UPLOADED_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    number: int
+    name: str
+    source_sha256: str
+    passages: int
+    size_bytes: int
+    unix_s: float
+    uploaded: bool
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ...) -> None: ...
+
+class DocumentList(_message.Message):
+    __slots__ = ("revision", "documents", "more", "trusted_only")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    TRUSTED_ONLY_FIELD_NUMBER: _ClassVar[int]
+    revision: str
+    documents: _containers.RepeatedCompositeFieldContainer[DocumentInfo]
+    more: bool
+    trusted_only: bool
+    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ...) -> None: ...
+
+class ReadDocuments(_message.Message):
+    __slots__ = ("ids",)
+    IDS_FIELD_NUMBER: _ClassVar[int]
+    ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DocumentTexts(_message.Message):
+    __slots__ = ("texts",)
+    TEXTS_FIELD_NUMBER: _ClassVar[int]
+    texts: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class UndoReview(_message.Message):
+    __slots__ = ("key", "submission")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    submission: str
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ...) -> None: ...
+
+class ListToCorrect(_message.Message):
+    __slots__ = ("key", "before")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    before: int
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
+
+class SearchSubmissions(_message.Message):
+    __slots__ = ("status", "text", "before", "documents", "submission")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    status: str
+    text: str
+    before: int
+    documents: bool
+    submission: str
+    def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ..., submission: _Optional[str] = ...) -> None: ...
+
+class ModerateSubmission(_message.Message):
+    __slots__ = ("submission", "action", "reason", "via", "by")
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    VIA_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    submission: str
+    action: str
+    reason: str
+    via: str
+    by: str
+    def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class StandbyState(_message.Message):
     __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed")

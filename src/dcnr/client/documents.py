@@ -1,0 +1,45 @@
+"""The client's methods for a community's documents, and for the moderation of submissions."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from dcnr.client.releases import ReleaseRequests
+from dcnr.people import document_calls
+from dcnr.people.documents import DocumentText, check_size
+from dcnr.protocol import messages as m
+
+
+class DocumentRequests(ReleaseRequests):
+    """The client's methods that manage documents and moderate submissions."""
+
+    async def add_document(self, document: DocumentText) -> dict[str, Any]:
+        """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
+        ``replaced`` another, and the frozen ``datasets`` that hold text of that one."""
+        check_size(len(text := document.to_bytes()))
+        return await self.document(m.AddDocument(text=text))
+
+    async def documents(self) -> tuple[m.DocumentInfo, ...]:
+        """The approved documents, the oldest first."""
+        return (await document_calls.list_documents(self)).documents
+
+    async def moderate(self, submission: str | int, action: str, *, reason: str = "") -> dict[str, Any]:
+        """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. Returns the ``submission``, and the
+        frozen ``datasets`` that still hold its text. Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
+        return await self.document(m.ModerateSubmission(submission=str(submission), action=action, reason=reason))
+
+    async def submission(self, submission: str | int) -> dict[str, Any]:
+        """An example or document with its author and history, by its id or number. Raises :class:`~dcnr.errors.UnknownName`."""
+        found: dict[str, Any] = (await self.document(m.SearchSubmissions(submission=str(submission))))["submissions"][0]
+        return found
+
+    async def submissions(
+        self, *, status: str = "", text: str = "", documents: bool = False
+    ) -> AsyncGenerator[dict[str, Any]]:
+        """Yield the examples (or ``documents``) that have a ``status`` and contain a ``text``, the newest first."""
+        page: dict[str, Any] = {}
+        while page.get("before") != 0:
+            request = m.SearchSubmissions(status=status, text=text, before=page.get("before", 0), documents=documents)
+            for submission in (page := await self.document(request))["submissions"]:
+                yield submission

@@ -1,0 +1,105 @@
+"""The content of a document: the passages that were cut from a file. Also formats a question with passages for a model."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.errors import InvalidData
+
+DOCUMENT_BYTES = 3 << 20
+"""Size limit of one document's passages as JSON: about 1,000 pages, and below that of a control frame."""
+PASSAGE_CHARACTERS = 4000
+"""Length limit of a passage's text, well above 300 tokens in any script."""
+LABEL_CHARACTERS = 300
+"""Length limit of a document's name, and of a title or heading."""
+PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
+_UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters other than tab and line feed, and lone surrogates."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Passage:
+    """A part of a document that is retrieved and cited as a whole."""
+
+    title: str
+    """Title of the document."""
+    heading: str = ""
+    page: int = 0
+    """The page on which the passage begins, from 1; 0 = the document has no pages."""
+    text: str
+
+    @property
+    def id(self) -> str:
+        """Hash of the text, so a reference to the passage survives changes elsewhere in its document."""
+        return hashlib.sha256(self.text.encode()).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DocumentText:
+    """A document as the store has it."""
+
+    name: str
+    """Name of the file, with the folders below the one that was added, separated by ``/``."""
+    title: str
+    source_sha256: str
+    """Hash of the file, by which an unchanged one is recognized without parsing it."""
+    passages: tuple[Passage, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        passages = [{"heading": one.heading, "page": one.page, "text": one.text} for one in self.passages]
+        return {"name": self.name, "title": self.title, "source_sha256": self.source_sha256, "passages": passages}
+
+    def to_bytes(self, **more: str | int) -> bytes:
+        """Returns the canonical JSON, with further fields."""
+        return json.dumps(self.to_json() | more, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
+
+    @staticmethod
+    def from_bytes(data: bytes) -> DocumentText:
+        """Parses and checks a stored or sent document. Raises :class:`InvalidData`."""
+        try:
+            value = json.loads(data)
+            name, title, source = (_text(value, key, LABEL_CHARACTERS) for key in ("name", "title", "source_sha256"))
+            passages = tuple(_passage(title, one) for one in value["passages"])
+        except (ValueError, TypeError, KeyError, RecursionError) as error:
+            raise InvalidData(f"the document is malformed: {error}") from error
+        if not name or not passages:
+            raise InvalidData("expected a document with a name and text")
+        return DocumentText(name=name, title=title, source_sha256=source, passages=passages)
+
+
+def _passage(title: str, value: Any) -> Passage:
+    if type(page := value["page"]) is not int or not 0 <= page < 2**31:
+        raise InvalidData("expected a page number")
+    heading, text = _text(value, "heading", LABEL_CHARACTERS), _text(value, "text", PASSAGE_CHARACTERS)
+    return Passage(title=title, heading=heading, page=page, text=text)
+
+
+def _text(value: Any, key: str, most: int) -> str:
+    if not isinstance(text := value[key], str) or len(text) > most or _UNPRINTABLE.search(text):
+        raise InvalidData(f"expected a {key} of at most {most:,} characters, without control characters")
+    return text
+
+
+def check_size(size_bytes: int) -> None:
+    """Raises :class:`InvalidData` unless a serialized document of this size can be stored."""
+    if size_bytes > DOCUMENT_BYTES:
+        raise InvalidData(
+            f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, found {size_bytes / 2**20:.1f}: divide it"
+        )
+
+
+def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
+    """Returns the user message that asks ``question`` about passages, given by their citation numbers. Serving and training both use it."""
+    if not passages:
+        return question
+    quoted = (
+        f"[{number}] {', '.join(dict.fromkeys(filter(None, (one.title, one.heading))))}\n{one.text}"
+        for number, one in passages.items()
+    )
+    instruction = "Answer from the passages above, and cite the one you use by its number, like [1]."
+    return "\n\n".join((*quoted, instruction, question))
