@@ -7,10 +7,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dcnr.errors import UsageError
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
 from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
+from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.sampling_defaults import own_sampling
 
@@ -40,7 +40,7 @@ class Conversation:
         self.history: list[tuple[str, str]] = []
         """Pairs of user message and response, without reasoning. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
-        """Number of old (message, response) pairs that were dropped from the chat history to fit the context length."""
+        """Number of old (message, response) pairs that were left out of the last prompt to fit the context length."""
         self._network = network
         self._name = name
         self._settings = settings
@@ -56,7 +56,7 @@ class Conversation:
         :class:`~dcnr.errors.Unavailable`.
         """
         model, settings = await self.model(), self._settings
-        prompt = await self._fitting_prompt(model, question)
+        prompt = await self._prompt(model, question)
         asked = CompletionParams(
             prompt=prompt.tokens,
             max_tokens=min(settings.max_tokens, model.context - len(prompt.tokens)),
@@ -77,22 +77,6 @@ class Conversation:
             if text.strip():
                 self.history.append((question, text.strip()))
 
-    async def _fitting_prompt(self, model: TextModel, question: str) -> Prompt:
-        """Builds the prompt, dropping the oldest exchanges if it would leave too little of the context for the response."""
-        room = model.context - min(self._settings.max_tokens, model.context // 4)
-        prompt = await self._prompt(model, question)
-        if len(prompt.tokens) > room:
-            # Dropping messages invalidates the prefix cache, so drop many at once instead of a few each time.
-            while self.history and len(prompt.tokens) > room // 2:
-                del self.history[0]
-                self.forgotten += 1
-                prompt = await self._prompt(model, question)
-        if len(prompt.tokens) >= model.context:
-            raise UsageError(
-                f"the message is too long: with it, the model would read {len(prompt.tokens):,} tokens, and it can read {model.context:,}"
-            )
-        return prompt
-
     async def _prompt(self, model: TextModel, question: str) -> Prompt:
         messages: list[Mapping[str, Any]] = []
         if self._settings.system:
@@ -100,4 +84,7 @@ class Conversation:
         for asked, answered in self.history:
             messages += [{"role": "user", "content": asked}, {"role": "assistant", "content": answered}]
         messages.append({"role": "user", "content": question})
-        return await model.conversation(messages, {"enable_thinking": self._settings.think})
+        room = prompt_room(model, self._settings.max_tokens)
+        kept, prompt = await truncated(model, messages, {"enable_thinking": self._settings.think}, room)
+        self.forgotten = (len(messages) - len(kept)) // 2
+        return prompt

@@ -9,10 +9,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from dcnr.gateway.errors import check_length
+from dcnr.gateway.errors import check_length, fewest_tokens
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
-from dcnr.gateway.messages import fewest_tokens
 from dcnr.gateway.ports import TextModel, Tokenizer
 from dcnr.gateway.structured import read_structure
 from dcnr.gateway.text_stream import TextChunk

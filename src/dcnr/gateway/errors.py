@@ -20,6 +20,7 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
+from dcnr.gateway.ports import TextModel
 from dcnr.inference.validation import TOO_LONG
 
 _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
@@ -54,13 +55,22 @@ _ABSENT = (
 """Beginnings of other servers' paths, each with why it does not exist here."""
 _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
+MESSAGE_TOO_LONG = "the message is too long"
+"""Start of the error for a message that exceeds the context even without the conversation before it."""
+_TOKEN_CHARACTERS_LEAST = 32
+"""Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
 
-def check_length(field: str, fewest_tokens: int, context: int) -> None:
-    """Raises :class:`UsageError` if a prompt of at least ``fewest_tokens`` does not fit into the context."""
-    if fewest_tokens > context:
+def fewest_tokens(model: TextModel, characters: int) -> int:
+    """A lower bound for the tokens of a text, with which hopeless prompts are refused before they are tokenized."""
+    return characters // max(model.tokenizer.longest, _TOKEN_CHARACTERS_LEAST)
+
+
+def check_length(field: str, fewest: int, context: int) -> None:
+    """Raises :class:`UsageError` if a prompt of at least ``fewest`` tokens does not fit into the context."""
+    if fewest > context:
         raise UsageError(
-            f"{TOO_LONG} {context} tokens. However, you requested at least {fewest_tokens} tokens in the prompt. Shorten it",
+            f"{TOO_LONG} {context} tokens. However, you requested at least {fewest} tokens in the prompt. Shorten it",
             argument=field,
         )
 
@@ -69,7 +79,7 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     """Returns the HTTP status and JSON body for an error."""
     _, status, kind, code = next(row for row in _STATUS if isinstance(error, row[0]))
     argument = error.argument if isinstance(error, UsageError) else ""
-    if str(error).startswith(TOO_LONG):
+    if str(error).startswith((TOO_LONG, MESSAGE_TOO_LONG)):
         code = "context_length_exceeded"
     return status, body(str(error), kind, argument or None, code)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from starlette.requests import Request
@@ -19,6 +19,7 @@ from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.structured import Structure, compiled, read_logit_bias, read_structure
 from dcnr.gateway.text_stream import CompletionParams
 from dcnr.gateway.tools import Tool
+from dcnr.gateway.truncation import prompt_room
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.detokenizer import begins_text
@@ -90,6 +91,8 @@ class GenerationRequest:
     """Whether a stream ends with a ``usage`` event. A response that is not streamed always has ``usage``."""
     continuous_usage: bool
     """Whether every streamed chunk carries the token counts so far (``usage``). It has no effect without ``include_usage``."""
+    about_prompt: Mapping[str, Any] = field(default_factory=dict)
+    """The members of the response, or of its first chunk, that say what was added to the conversation or left out of it."""
 
 
 async def read_chat(
@@ -98,12 +101,17 @@ async def read_chat(
     """Parses a request with a conversation in its field ``name``, for chat completions and the Responses API alike."""
     if fields.flag("echo"):
         raise fields.refused("echo", "only /v1/completions supports it")
-    prompt = await read_conversation(fields, model, gateway.limits, name)
+    limits, truncates = gateway.limits, fields.choice("truncation", ("disabled", "auto")) == "auto"
+    room = prompt_room(model, _read_length(fields, limits.default_max_tokens, limits))
+    prompt = await read_conversation(
+        fields, model, limits, name, any_length=truncates, room=room if truncates else None
+    )
     reasoning = reasoning_after(model, prompt)
     structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
-    return await read_generation(
+    generation = await read_generation(
         gateway, fields, model, [prompt.tokens], structure, name=name, max_tokens=None, chat=prompt, logprobs=logprobs
     )
+    return replace(generation, about_prompt={"omitted_messages": prompt.omitted} if truncates else {})
 
 
 async def read_generation(
@@ -178,14 +186,14 @@ async def _read_constraint(
 ) -> Constraint | None:
     logit_bias, grammar = read_logit_bias(fields, model, gateway.limits), structure.grammar
     if grammar:
-        field = "tools" if structure.output.calls else next(iter(structure.schemas))
+        culprit = "tools" if structure.output.calls else next(iter(structure.schemas))
         if name := next(filter(fields.get, _ENDING_FIELDS), None):
             raise fields.refused(
                 name, "it cannot be combined with a response format, or with forced, strict or restricted tools"
             )
         if not model.ends:
-            raise fields.refused(field, "this model has no end token, with which a constrained completion ends")
-        grammar = (await compiled(structure, field, model, gateway.grammars, gateway.limits)).grammar
+            raise fields.refused(culprit, "this model has no end token, with which a constrained completion ends")
+        grammar = (await compiled(structure, culprit, model, gateway.grammars, gateway.limits)).grammar
     return Constraint(grammar=grammar, logit_bias=logit_bias) if grammar or logit_bias else None
 
 

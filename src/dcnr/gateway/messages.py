@@ -7,10 +7,11 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.gateway.errors import check_length
+from dcnr.gateway.errors import check_length, fewest_tokens
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.tools import read_call, template_tools
+from dcnr.gateway.truncation import truncated
 from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch
 from dcnr.inference.chat.tools import reads_tools, shows_calls
@@ -23,17 +24,16 @@ _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant"
 _TEXT_PARTS = ("text", "input_text", "output_text", "reasoning_text")
 _CALLS = ("function_call", "custom_tool_call")
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
-_TOKEN_CHARACTERS_LEAST = 32
-"""Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
-
-
-def fewest_tokens(model: TextModel, characters: int) -> int:
-    """A lower bound for the tokens of a text, with which hopeless prompts are refused before they are tokenized."""
-    return characters // max(model.tokenizer.longest, _TOKEN_CHARACTERS_LEAST)
 
 
 async def read_conversation(
-    fields: Fields, model: TextModel, limits: Limits, name: str = "messages", *, any_length: bool = False
+    fields: Fields,
+    model: TextModel,
+    limits: Limits,
+    name: str = "messages",
+    *,
+    any_length: bool = False,
+    room: int | None = None,
 ) -> Prompt:
     """The prompt of a request whose conversation is in the field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit
     into the context. Raises :class:`~dcnr.errors.UsageError`."""
@@ -60,7 +60,12 @@ async def read_conversation(
         check_length(
             name, fewest_tokens(model, sum(map(len, texts)) + len(str(variables.get("tools", "")))), model.context
         )
-    prompt = await model.conversation(joined_system_messages(messages), variables)
+    messages = joined_system_messages(messages)
+    if room is None:
+        prompt = await model.conversation(messages, variables)
+    else:
+        kept, prompt = await truncated(model, messages, variables, room)
+        prompt = replace(prompt, omitted=len(messages) - len(kept))
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
     thinking = variables.get("enable_thinking") is not False or not has_thinking_switch(model.chat_template)

@@ -26,6 +26,8 @@ class Tokenizer(detokenizer.Tokenizer, Protocol):
         """Decodes token ids to bytes. Raises :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
         ...
 
+    def encode_prompts(self, texts: Sequence[str], *, begins: bool) -> list[list[int]]: ...
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prompt:
@@ -38,6 +40,8 @@ class Prompt:
     """Whether the completion continues the last message instead of beginning a new one."""
     thinking: bool = True
     """False if the request has turned thinking off with the chat template's switch."""
+    omitted: int = 0
+    """Number of messages after the system prompt that were left out to fit the context."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

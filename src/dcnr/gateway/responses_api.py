@@ -73,7 +73,8 @@ class _ItemWriter(ResponseWriter):
             "tool_choice": fields.get("tool_choice") or "auto",
             "tools": fields.get("tools") or [],
             "top_p": sampling.top_p,
-            "truncation": "disabled",
+            "truncation": fields.text("truncation", "disabled"),
+            **generation.about_prompt,
         }
 
     def whole(self, completions: list[TextChunk]) -> dict[str, Any]:

@@ -124,6 +124,8 @@ class ChoiceWriter(ResponseWriter):
     def __init__(self, generation: GenerationRequest, choice_format: ChoiceFormat) -> None:
         super().__init__(generation)
         self._format, self._begun = choice_format, set[int]()
+        self._once = generation.about_prompt
+        """Members that only the first object has."""
         self._head = {
             "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
             "created": int(time.time()),
@@ -144,7 +146,8 @@ class ChoiceWriter(ResponseWriter):
         return (last if error is None else event(described(error)[1])) + b"data: [DONE]\n\n"
 
     def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
-        return {**self._head, "object": kind, "choices": choices, **self.origin}
+        once, self._once = self._once, {}
+        return {**self._head, "object": kind, "choices": choices, **self.origin, **once}
 
     def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None) -> bytes:
         asked = {"usage": usage} if self.generation.include_usage else {}
