@@ -1,0 +1,1 @@
+"""Reads a community's documents in a sandbox, and cuts them into passages."""

@@ -1,0 +1,100 @@
+"""Cuts a document's text into passages of 200 to 300 tokens: at headings, then between paragraphs, then between sentences."""
+
+from __future__ import annotations
+
+import math
+import re
+import unicodedata
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from dcnr.people.documents import Passage
+
+TOKENS_LEAST, TOKENS_MOST = 200, 300
+HEADING_CHARACTERS = 200
+_TOKEN_BYTES = 4
+_COSTLY = re.compile(r"[0-9\u2e80-\U0010ffff]")
+_INVISIBLE = re.compile(r"[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]")
+"""Control characters, soft hyphens, overrides of the writing direction, and code points without a standard meaning."""
+_BOUNDARIES = (r"\n\n", r"[.!?…؟।][\"'”’»)]*\s|[。！？][”」』）]*", r"\n", r"[,;:]\s|[，、；]", r"\s", r"(?s).")
+"""Patterns after which a passage may end, the best first."""
+
+
+class Block(NamedTuple):
+    """A paragraph, or with a ``level`` from 1 a heading. ``page``: 0 = the format has none."""
+
+    text: str
+    level: int = 0
+    page: int = 0
+
+
+class Extracted(NamedTuple):
+    """What was read from a file. ``title``: from its metadata. ``note``: a doubt that the user should know."""
+
+    blocks: list[Block]
+    title: str = ""
+    note: str = ""
+
+
+BREAK = Block("\f")
+"""Ends a passage without beginning a section, as a forced page break does."""
+
+
+def tokens(text: str) -> float:
+    """Estimates tokens without a tokenizer, as the base model can change: from UTF-8 bytes, with more for digits and East Asian scripts."""
+    return (len(text.encode()) + 2 * len(_COSTLY.findall(text))) / _TOKEN_BYTES
+
+
+def clean(text: str) -> str:
+    """Returns text in NFC, with single spaces, and without empty lines and control characters."""
+    lines = (" ".join(_INVISIBLE.sub("", " ".join(line.split())).split()) for line in text.splitlines())
+    return unicodedata.normalize("NFC", "\n".join(filter(None, lines)))
+
+
+def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
+    """Returns the passages of a document. Each has the headings above it, and the page on which it begins."""
+    passages: list[Passage] = []
+    headings: list[Block] = []
+    section: list[Block] = []
+    for given in (*blocks, Block("end", 1)):
+        block = given._replace(text=clean(given.text))
+        is_heading = block.level and 0 < len(block.text) <= HEADING_CHARACTERS
+        if is_heading or (given == BREAK and section):
+            if not section and headings and headings[-1].level >= block.level:
+                section = headings[-1:]  # A heading without text would be lost.
+            path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
+            for page, text in _pieces(section):
+                passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
+            section = []
+        if is_heading:
+            headings = [*(one for one in headings if one.level < block.level), block]
+        elif block.text:
+            section.append(block)
+    return tuple(passages)
+
+
+def _pieces(section: list[Block]) -> Iterator[tuple[int, str]]:
+    """Yields page and text of a section's passages. A paragraph that ends in no punctuation at the end of a page goes on."""
+    text, starts, start = "", [], 0
+    for before, block in zip([None, *section], section, strict=False):
+        if before:
+            text += " " if before.page != block.page and before.text[-1] not in '.!?"”。！？' else "\n\n"
+        starts.append(len(text))
+        text += block.text
+    while start < len(text):
+        end = start + _length(text[start : start + 3 * TOKENS_MOST * _TOKEN_BYTES])
+        yield section[bisect_right(starts, start + 1) - 1].page, text[start:end].strip()
+        start = end
+
+
+def _length(text: str) -> int:
+    """Returns the length of the first passage of ``text``. The last ones of a section share what is left, so that none is tiny."""
+    left = min(tokens(text), 3 * TOKENS_MOST)
+    if left <= TOKENS_MOST:
+        return len(text)
+    least = min(TOKENS_LEAST, left / 3)
+    counts = least, left / math.ceil(left / TOKENS_MOST), min(TOKENS_MOST, left - least)
+    low, ideal, high = (bisect_right(range(len(text)), n, key=lambda end: tokens(text[:end])) - 1 for n in counts)
+    candidates = ([match.end() for match in re.compile(one).finditer(text, low, high)] for one in _BOUNDARIES)
+    return min(next(filter(None, candidates)), key=lambda end: abs(end - ideal))
