@@ -11,6 +11,7 @@ import pytest
 
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
+from dcnr.people import moderation
 from dcnr.people.directory import Directory, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version
@@ -37,17 +38,23 @@ def about_people(state, rng):
 
 def about_submissions(state, rng):
     name, id, other = rng.choice(NAMES), *(str(rng.randrange(40)) for _ in range(2))
-    version = state.next_version(state.position)
+    version, document = state.next_version(state.position), f"document-{id}"
+    id = rng.choice([id, id, document])
     return rng.choice(
         [
             lambda: state.require(rng.randrange(4), state.position),
-            lambda: state.submit(name, {id: True, other: False}, rng.random()),
+            lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}),
+            lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
+            lambda: moderation.undo(state, name, id, rng.random()),
+            lambda: moderation.moderate(moderation.find(state, id), rng.choice(["remove", "reopen", "delete"]), {}),
             lambda: state.deliver(name, {f"queued-{id}": (other, True)}, rng.random()),
             lambda: state.retract(name, f"queued-{id}"),
             *[lambda: state.review(name, id, rng.random() < 0.7)] * 6,
             lambda: state.withdraw([id]),
             lambda: state.freeze(id, version, state.position, [], []),
-            lambda: state.freeze(id, len(state.versions) + 1, state.position, [*state.by_id][::-2], [other]),
+            lambda: state.freeze(
+                id, len(state.versions) + 1, state.position, [*state.by_id][::-2], [other], [document]
+            ),
         ]
     )()
 
@@ -120,7 +127,8 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     gives the same rows, and update the hash."""
     functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
     functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
+    functions += [Submissions._withdraw, Submissions._moderate, Submissions._toggle, Submission.was_approved]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
     names = [field.name for part in (Person, Submission, Version, Vote, Ballot) for field in fields(part)]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (1, "ed1df4f1a7e2")
+    assert (SNAPSHOT_FORMAT, digest) == (2, "ab6c876cd58d")

@@ -10,9 +10,13 @@ from typing import Any, ClassVar
 
 PREFIX = "people/"
 TEXTS = f"{PREFIX}texts/"
+DOCUMENTS = f"{PREFIX}documents/"
+"""Key prefix of the texts of documents. Under :data:`TEXTS`, an older orchestrator would delete them as texts without a log entry."""
+DOCUMENT = "document-"
+"""Prefix of the id of a submission that is a document."""
 TOMBSTONES = f"{PREFIX}withdrawn/"
 SNAPSHOTS = "snapshots/"
-SNAPSHOT_FORMAT = 1
+SNAPSHOT_FORMAT = 2
 """Changes with the fields of a state and with the effect of any entry, because a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]
@@ -20,7 +24,14 @@ Entry = dict[str, Any]
 
 
 def text_key(submission: str) -> str:
-    return f"{TEXTS}{submission}.json"
+    return f"{DOCUMENTS if submission.startswith(DOCUMENT) else TEXTS}{submission.removeprefix(DOCUMENT)}.json"
+
+
+def submission_of(key: str) -> str:
+    """Returns the id of the submission whose text has this store key."""
+    return (
+        DOCUMENT + key.removeprefix(DOCUMENTS) if key.startswith(DOCUMENTS) else key.removeprefix(TEXTS)
+    ).removesuffix(".json")
 
 
 def tombstone_key(submission: str) -> str:

@@ -1,4 +1,5 @@
-"""The state of all submissions: their reviews, withdrawals, and the dataset versions that were frozen from them. It has no texts."""
+"""The state of all submissions, which are examples and documents: their reviews, withdrawals, and the dataset versions that were frozen
+from them. It has no texts. :mod:`~.moderation` has further decisions."""
 
 from __future__ import annotations
 
@@ -9,21 +10,25 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName
+from dcnr.people.documents import DocumentText
 from dcnr.people.examples import RatedExample
-from dcnr.people.log import Entry, LogState
+from dcnr.people.log import DOCUMENT, Entry, LogState
 
 DATASET = "community"
 """The name by which commands mean the approved examples. Their frozen versions are the datasets ``community-v1`` and so on."""
 PENDING, APPROVED, REJECTED, WITHDRAWN = "pending", "approved", "rejected", "withdrawn"
+REMOVED = "removed"
+"""The status of an example that a producer has taken out. Its text stays, so that it can be reopened."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Submission:
     id: str
-    """The sha256 of the stored text."""
+    """The sha256 of the stored text, for a document after :data:`~dcnr.people.log.DOCUMENT`."""
     number: int
     """Position among all submissions, from 1."""
     author: str
+    """Id of the person; '' = it is a producer's document."""
     unix_s: float
     trains: bool
     """Whether it has a good answer, and so can become a training example."""
@@ -34,6 +39,22 @@ class Submission:
     """Number of the log entry that made it approved; 0 = none has."""
     split: str = ""
     """``train`` or ``validation`` once it is in a frozen dataset."""
+    spans: list[list[int]] = field(default_factory=list)
+    """For each approval that has ended, the numbers of the log entries that began and ended it."""
+    entries: list[int] = field(default_factory=list)
+    """Numbers of the log entries that have reviewed or moderated it, which say who did and why."""
+    corrects: str = ""
+    """Id of the submission whose bad answer it corrects."""
+    document: Mapping[str, Any] | None = None
+    """``name``, ``source_sha256``, ``passages`` and ``size_bytes`` of a document; ``None`` = it is an example."""
+
+    def is_reviewable(self, person: str) -> bool:
+        return self.status == PENDING and self.author != person and person not in self.reviews
+
+    def was_approved(self, position: int) -> bool:
+        """Whether it counted as approved after the log entry with this number."""
+        still = self.status == APPROVED and self.approved_at <= position
+        return still or any(began <= position < ended for began, ended in self.spans)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +68,8 @@ class Version:
     """Number of examples by person id."""
     reviewers: Mapping[str, int]
     """Number of reviews of these examples by person id."""
+    documents: Sequence[str] = ()
+    """Ids of the documents whose passages the examples hold."""
 
 
 class Submissions(LogState):
@@ -73,10 +96,14 @@ class Submissions(LogState):
         self.held_out: list[Submission] = []
         self.held_out_questions: list[str] = []
         """Hashes of the held-out questions. They stay after a withdrawal, as the frozen text does."""
+        self.documents: dict[tuple[bool, str], Submission] = {}
+        """The approved documents: a producer's by ``(False, name)``, an uploaded one by ``(True, id)``."""
+        self.revision = 0
+        """Hash of the set of approved documents: the exclusive or of their hashes."""
         self._charter = 0
         """Version of the charter from which ``approvals`` comes."""
         self._changed_at = 0
-        """Number of the newest log entry that has changed the set of training examples."""
+        """Number of the newest log entry that has changed the set of training examples, or of their passages."""
         self._barred: Counter[str] = Counter()
         """Number of pending submissions that each person cannot review, as their author or reviewer."""
         self._cursors: dict[str, int] = {}
@@ -91,27 +118,29 @@ class Submissions(LogState):
     def to_review(self, person: str, after: int) -> Iterator[Submission]:
         """Yields the submissions that a person can review and whose number is above ``after``, the oldest first."""
         cursor = self._cursors.get(person, 0)
-        while cursor < len(self.all) and not _reviewable(self.all[cursor], person):
+        while cursor < len(self.all) and not self.all[cursor].is_reviewable(person):
             cursor += 1
         self._cursors[person] = cursor
-        return (self.all[at] for at in range(max(cursor, after), len(self.all)) if _reviewable(self.all[at], person))
+        return (self.all[at] for at in range(max(cursor, after), len(self.all)) if self.all[at].is_reviewable(person))
 
     def approved(self, position: int, after: int = 0) -> Iterator[Submission]:
-        """Yields the submissions that were approved up to a log position and are not withdrawn, from number ``after`` + 1 on."""
+        """Yields the examples that were approved up to a log position and still are, from number ``after`` + 1 on."""
         later = (self.all[at] for at in range(max(after, 0), len(self.all)))
-        return (one for one in later if one.status == APPROVED and one.approved_at <= position)
+        return (one for one in later if one.status == APPROVED and one.approved_at <= position and not one.document)
 
     def next_version(self, position: int) -> int:
         """The number that freezing at a log position gives: that of the newest version if no example has changed since."""
         unchanged = bool(self.versions) and self._changed_at <= min(self.versions[-1].position, position)
         return len(self.versions) + (not unchanged)
 
-    def text_of(self, example: RatedExample, author: str, retracted: Collection[str] = ()) -> tuple[str, bytes]:
+    def text_of(
+        self, example: RatedExample | DocumentText, author: str, retracted: Collection[str] = ()
+    ) -> tuple[str, bytes]:
         """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn.
         ``retracted``: ids whose withdrawals wait at a standby."""
-        attempt = 0
+        attempt, kind = 0, DOCUMENT * isinstance(example, DocumentText)
         while True:
-            id = hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
+            id = kind + hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
             if id not in self.withdrawn and id not in retracted:
                 return id, data
             attempt += 1
@@ -128,18 +157,28 @@ class Submissions(LogState):
             return None
         return {"do": "require", "approvals": approvals, "charter": charter}
 
-    def submit(self, author: str, trains: Mapping[str, bool], unix_s: float) -> Entry | None:
-        """Logs stored texts. ``trains`` tells by id whether each has a good answer."""
+    def submit(
+        self, author: str, trains: Mapping[str, bool], unix_s: float, corrects: Mapping[str, str] | None = None
+    ) -> Entry | None:
+        """Logs stored examples. By id, ``trains`` tells whether each has a good answer, and ``corrects`` which submission it corrects."""
         new = {id: good for id, good in trains.items() if id not in self.by_id}
         if not self.withdrawn.isdisjoint(new):
             raise Unavailable("the examples took too long to be stored: submit them again")
-        return {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())} if new else None
+        entry = {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())}
+        corrected = {id: other for id, other in (corrects or {}).items() if other and id in new}
+        return entry | ({"corrects": corrected} if corrected else {}) if new else None
 
-    def deliver(self, author: str, texts: Mapping[str, tuple[str, bool]], unix_s: float) -> Entry | None:
+    def deliver(
+        self,
+        author: str,
+        texts: Mapping[str, tuple[str, bool]],
+        unix_s: float,
+        corrects: Mapping[str, str] | None = None,
+    ) -> Entry | None:
         """Logs stored texts from a standby's queue, each once. ``texts`` has, by its id in the queue, each one's id in the store and
         whether it has a good answer. The two ids differ if the first was deleted as a text without an entry."""
         due = {queued: text for queued, text in texts.items() if self.awaits(queued)}
-        entry = self.submit(author, dict(due.values()), unix_s)
+        entry = self.submit(author, dict(due.values()), unix_s, corrects)
         if renamed := {queued: id for queued, (id, _) in due.items() if id != queued}:
             return (entry or {"do": "withdraw", "ids": []}) | {"queued": renamed}
         return entry
@@ -150,16 +189,15 @@ class Submissions(LogState):
             return self.withdraw([submission.id] * (submission.author == person))
         return None if queued in self.queued else {"do": "withdraw", "ids": [queued], "queued": {queued: ""}}
 
-    def review(self, person: str, id: str, approve: bool) -> Entry | None:
+    def review(self, person: str, id: str, approve: bool, reason: str = "", unix_s: float = 0.0) -> Entry | None:
         """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
         if (submission := self.by_id.get(id)) is None:
             raise UnknownName("there is no such submission")
         if submission.author == person:
             raise Refused("nobody reviews their own submission")
+        entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
         return (
-            {"do": "review", "person": person, "id": id, "approve": approve}
-            if _reviewable(submission, person)
-            else None
+            entry | ({"reason": reason} if reason and not approve else {}) if submission.is_reviewable(person) else None
         )
 
     def own(self, person: str, ids: Sequence[str]) -> None:
@@ -172,12 +210,20 @@ class Submissions(LogState):
         return {"do": "withdraw", "ids": new} if new else None
 
     def freeze(
-        self, dataset: str, version: int, position: int, held_out: Sequence[str], questions: Sequence[str]
+        self,
+        dataset: str,
+        version: int,
+        position: int,
+        held_out: Sequence[str],
+        questions: Sequence[str],
+        documents: Sequence[str] = (),
     ) -> Entry | None:
         """Records that ``dataset`` has the examples that were approved at ``position``. ``held_out``: the ids of those that are held out for
-        the first time, and ``questions`` the hashes of such questions."""
+        the first time, and ``questions`` the hashes of such questions. ``documents``: the ids of those whose passages it holds."""
         if dataset in self.datasets:
             return None
+        if not self.withdrawn.isdisjoint(documents):  # Its removal could not name this dataset.
+            raise Unavailable("a document was removed while the examples were frozen: try again")
         existing = 0 < version <= len(self.versions)
         if existing and not held_out and self.next_version(position) == version:
             return {"do": "dataset", "dataset": dataset, "version": version}
@@ -189,6 +235,7 @@ class Submissions(LogState):
             "position": position,
             "held_out": list(held_out),
             "questions": list(questions),
+            "documents": list(documents),
         }
 
     # --- snapshots and entries ------------------------------------------------------------------------------
@@ -197,6 +244,7 @@ class Submissions(LogState):
         for name, objects in (("all", self.all), ("versions", self.versions)):
             yield from ((name, [getattr(one, slot) for slot in one.__slots__]) for one in objects)
         yield from (("held_out", one.id) for one in self.held_out)
+        yield from (("documents", one.id) for one in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
         yield "withdrawn", sorted(self.withdrawn, key=str)
         for name in ("queued", "counts", "approvals", "held_out_questions", "_charter", "_changed_at", "_barred"):
@@ -213,6 +261,8 @@ class Submissions(LogState):
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
                 self.held_out.append(self.by_id[value])
+            case "documents":
+                self._toggle(self.by_id[value])
             case "datasets":
                 self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
             case _:
@@ -228,28 +278,56 @@ class Submissions(LogState):
             case "submit":
                 author, unix_s = str(entry["person"]), float(entry["unix_s"])
                 for id, trains in entry["texts"]:
-                    self._add(Submission(id=id, number=len(self.all) + 1, author=author, unix_s=unix_s, trains=trains))
-            case "review" if _reviewable(submission := self.by_id[entry["id"]], entry["person"]):
+                    self._add(id, author, unix_s, trains=trains, corrects=entry.get("corrects", {}).get(id, ""))
+            case "document":
+                self._withdraw(entry["replaces"])
+                self._add(
+                    entry["id"], entry["person"], float(entry["unix_s"]), trains=False, document=entry["document"]
+                )
+                self.by_id[entry["id"]].entries.append(self.position)
+            case "review" if (submission := self.by_id[entry["id"]]).is_reviewable(entry["person"]):
+                submission.entries.append(self.position)
                 submission.reviews[entry["person"]] = bool(entry["approve"])
                 self._barred[entry["person"]] += 1
                 self._judge(submission)
             case "withdraw":
-                self.withdrawn.update(entry["ids"])
-                for submission in filter(None, map(self.by_id.get, entry["ids"])):
-                    self.by_author[submission.author].pop(submission.id, None)
-                    self._become(submission, WITHDRAWN)
+                self._withdraw(entry["ids"])
+            case "undo" | "reopen" | "remove" | "delete" if entry["id"] not in self.withdrawn:
+                self._moderate(self.by_id[entry["id"]], entry)
             case "freeze":
-                self.datasets[entry["dataset"]] = self._frozen(int(entry["position"]), set(entry["held_out"]))
+                self.datasets[entry["dataset"]] = self._frozen(
+                    int(entry["position"]), set(entry["held_out"]), entry.get("documents", [])
+                )
                 self.held_out_questions += entry["questions"]
             case "dataset":
                 self.datasets[entry["dataset"]] = self.versions[entry["version"] - 1]
 
-    def _add(self, submission: Submission) -> None:
+    def _add(self, id: str, author: str, unix_s: float, **content: Any) -> None:
+        submission = Submission(id=id, number=len(self.all) + 1, author=author, unix_s=unix_s, **content)
         if self.by_id.setdefault(submission.id, submission) is submission:
             self.all.append(submission)
             self.by_author.setdefault(submission.author, {})[submission.id] = submission
             self.counts[PENDING] += 1
             self._barred[submission.author] += 1
+            self._judge(submission)
+
+    def _withdraw(self, ids: Sequence[str]) -> None:
+        self.withdrawn.update(ids)
+        for submission in filter(None, map(self.by_id.get, ids)):
+            self.by_author[submission.author].pop(submission.id, None)
+            self._become(submission, WITHDRAWN)
+
+    def _moderate(self, submission: Submission, entry: Entry) -> None:
+        submission.entries.append(self.position)
+        if entry["do"] == "delete":
+            self._withdraw([submission.id])
+            return
+        self._become(submission, REMOVED)
+        if entry["do"] != "remove":
+            kept = submission.reviews.items() if entry["do"] == "undo" else ()
+            submission.reviews = {person: approves for person, approves in kept if person != entry["person"]}
+            self._become(submission, PENDING)
+            self._cursors.clear()
             self._judge(submission)
 
     def _judge(self, submission: Submission) -> None:
@@ -258,22 +336,35 @@ class Submissions(LogState):
         approvals = sum(submission.reviews.values())
         if len(submission.reviews) - approvals >= max(self.approvals, 1):
             self._become(submission, REJECTED)
-        elif approvals >= self.approvals:
+        elif approvals >= self.approvals or not submission.author:
             submission.approved_at = self.position
             self._become(submission, APPROVED)
 
     def _become(self, submission: Submission, status: str) -> None:
         if submission.status == PENDING:
             self._barred.subtract((submission.author, *submission.reviews))
-        if submission.trains and APPROVED in (submission.status, status):
+        if status == PENDING:
+            self._barred.update((submission.author, *submission.reviews))
+        if submission.status == APPROVED:
+            submission.spans.append([submission.approved_at, self.position])
+        if (submission.trains or submission.document) and APPROVED in (submission.status, status):
             self._changed_at = self.position
+            self._toggle(submission)
         self.counts[submission.status] -= 1
         self.counts[status] += 1
         submission.status = status
 
-    def _frozen(self, position: int, held_out: set[str]) -> Version:
+    def _toggle(self, submission: Submission) -> None:
+        """Adds a document to the approved ones, or takes it out."""
+        if submission.document:
+            key = (True, submission.id) if submission.author else (False, submission.document["name"])
+            self.revision ^= int(submission.id.removeprefix(DOCUMENT), 16)
+            if self.documents.pop(key, None) is None:
+                self.documents[key] = submission
+
+    def _frozen(self, position: int, held_out: set[str], documents: Sequence[str]) -> Version:
         # An example that was withdrawn while it was being frozen is in the dataset, but is not credited.
-        examples = [one for one in self.approved(position) if one.trains]
+        examples = [one for one in self.all if one.trains and one.was_approved(position) and one.status != WITHDRAWN]
         for one in examples:
             if not one.split:
                 one.split = "validation" if one.id in held_out else "train"
@@ -284,10 +375,7 @@ class Submissions(LogState):
                 position=position,
                 authors=Counter(one.author for one in examples),
                 reviewers=Counter(reviewer for one in examples for reviewer in one.reviews),
+                documents=documents,
             )
         )
         return self.versions[-1]
-
-
-def _reviewable(submission: Submission, person: str) -> bool:
-    return submission.status == PENDING and submission.author != person and person not in submission.reviews

@@ -24,6 +24,8 @@ ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
+_MODERATES = "moderates"
+"""Field of a lease by which an orchestrator says that it applies the log entries of documents and moderation."""
 
 
 def lease_key(peer: PeerId) -> str:
@@ -100,13 +102,20 @@ class Leases:
 
     async def without_votes(self) -> list[str]:
         """Addresses of the living orchestrators that are too old to enforce a charter's demand for a vote."""
+        return await self._without(_ENFORCES_VOTES)
+
+    async def without_moderation(self) -> list[str]:
+        """Addresses of the living orchestrators that would skip the log entries of documents and moderation."""
+        return await self._without(_MODERATES)
+
+    async def _without(self, field: str) -> list[str]:
         older = []
         for key in await self._effects.listed(PREFIX):
             peer = PeerId(key.split("/")[1])
             if key == lease_key(peer) and peer != self._me and not self.expired(peer, 0.0):
                 data = await self._effects.read(key)
                 stamp, addresses, *_ = _parse(data)
-                if stamp and not json.loads(data or b"").get(_ENFORCES_VOTES):
+                if stamp and not json.loads(data or b"").get(field):
                     older.append(", ".join(addresses) or peer)
         return older
 
@@ -144,6 +153,7 @@ class Leases:
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
             _ENFORCES_VOTES: True,
+            _MODERATES: True,
         }
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))

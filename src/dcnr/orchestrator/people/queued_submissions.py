@@ -60,7 +60,7 @@ class QueuedSubmissions(StoredSubmissions):
         new = [id for id in by_id if state.awaits(id) and queue_key(SUBMIT, id) not in self._entries]
         if len(waiting) + len(new) > effects.limits.standby_queue:
             raise NoCapacity(f"{len(waiting):,} submissions wait here for the community's store: try again later")
-        self._count(person, len(new))
+        self.count(person, len(new))
         entry = {"do": SUBMIT, "person": person, "unix_s": effects.unix_s()}
 
         async def keep(id: str) -> None:

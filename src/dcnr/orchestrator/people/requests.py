@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import cycle, groupby
 from typing import Any
 
 from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.documents import StoredDocuments
+from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
@@ -29,7 +32,7 @@ from dcnr.session.standby import RETRACT, SUBMIT
 
 
 class People:
-    """The handlers of all requests about people, submissions, votes and provenance."""
+    """The handlers of all requests about people, submissions, documents, votes and provenance. ``older``: see :class:`Moderation`."""
 
     def __init__(
         self,
@@ -38,6 +41,7 @@ class People:
         ledger: StoredLedger | None,
         releases: StoredReleases,
         rule: PromotionRule,
+        older: Callable[[], Flow[list[str]]],
     ) -> None:
         self._effects = effects
         self._admissions = admissions
@@ -46,6 +50,8 @@ class People:
         self._votes = rule.votes
         self._directory = StoredLog(effects, Directory())
         self._submissions = QueuedSubmissions(effects) if effects.is_standby else StoredSubmissions(effects)
+        self._moderation = Moderation(effects, self._submissions, self._directory, older)
+        self._documents = StoredDocuments(effects, self._submissions, self._moderation)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
@@ -84,10 +90,27 @@ class People:
                 return await self._submissions.submit((await self._person(key)).id, examples)
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
                 return await self._submissions.withdraw((await self._person(key)).id, None if everything else ids)
-            case m.ListSubmissions(key=key, before=before):
-                return await self._submissions.own((await self._person(key)).id, before)
+            case m.ListSubmissions(key=key, before=before, documents=documents):
+                return await self._submissions.own((await self._person(key)).id, before, documents=documents)
             case m.ReviewSubmission(key=key):
                 return await self._submissions.review((await self._person(key)).id, message)
+            case m.UndoReview(key=key, submission=id):
+                return await self._moderation.undo((await self._person(key)).id, id)
+            case m.ListToCorrect(key=key, before=before):
+                await self._person(key)
+                return await self._moderation.to_correct(before)
+            case m.SearchSubmissions():
+                return await self._moderation.search(message)
+            case m.ModerateSubmission():
+                return await self._moderation.moderate(message)
+            case m.AddDocument(text=text, by=by):
+                return await self._documents.add(text, by=by)
+            case m.UploadDocument(key=key, text=text):
+                return await self._documents.add(text, person=(await self._person(key)).id)
+            case m.ListDocuments():
+                return await self._documents.list(message)
+            case m.ReadDocuments():
+                return await self._documents.read(message)
             case m.ListApproved():
                 return await self._submissions.approved(message)
             case m.RecordDataset():

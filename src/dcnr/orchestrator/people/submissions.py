@@ -5,7 +5,9 @@ A text is stored before its log entry and deleted after it, and the reply comes 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -15,13 +17,16 @@ from dcnr.machine import StoreDelete
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.people import moderation
+from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.log import TEXTS, text_key, tombstone_key
-from dcnr.people.submissions import PENDING, Submission, Submissions
+from dcnr.people.log import DOCUMENT, DOCUMENTS, TEXTS, Entry, submission_of, text_key, tombstone_key
+from dcnr.people.submissions import DATASET, PENDING, REJECTED, REMOVED, Submission, Submissions
 from dcnr.protocol import messages as m
+from dcnr.session.dataset import manifest_key
 
-_PAGE = 20
-"""Submissions in one page of a person's own."""
+PAGE = 20
+"""Submissions in one page of a list for people."""
 _APPROVED_PAGE = 500
 """Approved submissions in one reply: at most 16 MiB."""
 _DELETE_POLL_S = 0.05
@@ -54,12 +59,12 @@ class StoredSubmissions:
 
     async def _stored(self) -> list[str]:
         """The ids of all texts in the store."""
-        return [key.removeprefix(TEXTS).removesuffix(".json") for key in await self._effects.listed(TEXTS)]
+        return [submission_of(key) for prefix in (TEXTS, DOCUMENTS) for key in await self._effects.listed(prefix)]
 
     async def text(self, id: str) -> bytes | None:
         """Reads a submission's text; ``None`` = it is missing or damaged."""
         data = await self._effects.read(text_key(id))
-        return data if data is not None and sha256_of(data) == id else None
+        return data if data is not None and sha256_of(data) == id.removeprefix(DOCUMENT) else None
 
     # --- submitting and withdrawing -------------------------------------------------------------------------
 
@@ -70,14 +75,15 @@ class StoredSubmissions:
         state = await self.fresh()
         texts = [state.text_of(example, person) for example in examples]
         new = {id: data for id, data in texts if id not in state.by_id}
-        self._count(person, len(new))
+        self.count(person, len(new))
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
         trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
-        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s()))
+        corrects = {id: example.corrects for (id, _), example in zip(texts, examples, strict=True)}
+        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s(), corrects))
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
-    def _count(self, person: str, examples: int) -> None:
-        """Applies a person's rate limit to new examples. Raises :class:`NoCapacity`."""
+    def count(self, person: str, examples: int) -> None:
+        """Applies a person's rate limit to new examples, or to a document of as many. Raises :class:`NoCapacity`."""
         if not self._rates.take(person, self._effects.now, examples):
             per_day = self._effects.limits.person_examples_per_day
             raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
@@ -89,7 +95,8 @@ class StoredSubmissions:
         new = {id: data for id, data in texts.values() if id not in state.by_id}
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
         logged = {id: (text[0], bool(queued[id].chosen)) for id, text in texts.items()}
-        await self.log.commit(lambda state: state.deliver(person, logged, unix_s))
+        corrects = {text[0]: queued[id].corrects for id, text in texts.items()}
+        await self.log.commit(lambda state: state.deliver(person, logged, unix_s, corrects))
 
     async def retract(self, person: str, queued: str) -> None:
         """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""
@@ -107,9 +114,21 @@ class StoredSubmissions:
         for start in range(0, len(ids), BATCH_EXAMPLES):
             some = ids[start : start + BATCH_EXAMPLES]
             await self.log.commit(lambda state, some=some: state.withdraw(some))  # type: ignore[misc]
-            if not all(await concurrently(self._effects, self._delete, some)):
-                raise StoreUnavailable("the submission is withdrawn, but the store does not delete its text: try again")
-        return {"withdrawn": len(ids)}
+            await self.delete_texts(some)
+        datasets = await self.datasets_holding(state.by_id[id] for id in ids if id.startswith(DOCUMENT))
+        return {"withdrawn": len(ids)} | ({"datasets": datasets} if datasets else {})
+
+    async def datasets_holding(self, submissions: Iterable[Submission]) -> list[str]:
+        """Names the frozen datasets with text of these submissions, except deleted datasets."""
+        holding = dict(moderation.holding(self.log.state, submissions))
+        manifests = await concurrently(self._effects, self._effects.read, [manifest_key(id) for id in holding])
+        kept = (id for id, manifest in zip(holding, manifests, strict=True) if manifest is not None)
+        return [f"{DATASET}-v{holding[id]} ({id[:12]})" for id in kept]
+
+    async def delete_texts(self, ids: Sequence[str]) -> None:
+        """Waits until the store has deleted the texts of withdrawn submissions. Raises :class:`StoreUnavailable`."""
+        if not all(await concurrently(self._effects, self._delete, ids)):
+            raise StoreUnavailable("the submission is withdrawn, but the store does not delete its text: try again")
 
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
@@ -147,20 +166,49 @@ class StoredSubmissions:
     async def _by_author(self, person: str) -> dict[str, Submission]:
         return (await self.fresh()).by_author.get(person, {})
 
-    async def own(self, person: str, before: int) -> dict[str, Any]:
-        own = await self._by_author(person)
-        older = (one for one in reversed(own.values()) if not before or one.number < before)
-        page = list(islice(older, _PAGE + 1))
-        texts = await concurrently(self._effects, self.text, [one.id for one in page[:_PAGE]])
-        shown = [_shown(one, text) | {"status": one.status} for one, text in zip(page, texts, strict=False)]
-        return {"submissions": shown, "more": len(page) > _PAGE, "total": len(own)}
+    async def own(self, person: str, before: int, *, documents: bool = False) -> dict[str, Any]:
+        own = [one for one in (await self._by_author(person)).values() if documents or not one.document]
+        older = [one for one in reversed(own) if not before or one.number < before]
+        refused = [one for one in older[:PAGE] if one.status in (REJECTED, REMOVED)]
+        histories = dict(zip((one.id for one in refused), await self.histories(refused), strict=True))
+        shown = [
+            one | {"reasons": moderation.reasons(histories.get(one["id"], ()))}
+            for one in await self.shown(older[:PAGE])
+        ]
+        return {"submissions": shown, "more": len(older) > PAGE, "total": len(own)}
+
+    async def shown(self, submissions: Sequence[Submission]) -> list[dict[str, Any]]:
+        """Returns submissions for a list, with their status. Of a document, it has the first passage."""
+        by_id = {one.id: one for one in submissions}
+
+        async def item(id: str) -> dict[str, Any]:
+            return _shown(by_id[id], await self.text(id), passages=1) | {"status": by_id[id].status}
+
+        return await concurrently(self._effects, item, list(by_id))
+
+    async def histories(self, submissions: Sequence[Submission]) -> list[list[Entry]]:
+        """Reads the log entries that have reviewed or moderated each submission, except damaged ones."""
+        numbers = {Submissions.key(number): number for one in submissions for number in one.entries}
+        entries: dict[int, Entry] = {}
+        for key, data in zip(
+            numbers, await concurrently(self._effects, self._effects.read, list(numbers)), strict=True
+        ):
+            with suppress(ValueError):
+                entries[numbers[key]] = json.loads(data or b"")
+        return [[entries[number] for number in one.entries if number in entries] for one in submissions]
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, and returns the next submission to review. Its author and the other reviews stay hidden."""
-        state = await self.fresh()
-        if message.submission:
-            await self.log.commit(lambda state: state.review(person, message.submission, message.approve))
-        following = next(state.to_review(person, message.after), None)
+        state, reason = await self.fresh(), moderation.checked_reason(message.reason)
+        if id := message.submission:
+            await self.log.commit(
+                lambda state: state.review(person, id, message.approve, reason, self._effects.unix_s())
+            )
+        waiting = (one for one in state.to_review(person, message.after) if message.documents or not one.document)
+        return await self.for_review(person, next(waiting, None))
+
+    async def for_review(self, person: str, following: Submission | None) -> dict[str, Any]:
+        state = self.log.state
         shown = None if following is None else _shown(following, await self.text(following.id))
         return {"next": shown, "waiting": state.waiting_for(person), "approvals": state.approvals}
 
@@ -190,13 +238,34 @@ class StoredSubmissions:
     async def record(self, message: m.RecordDataset) -> dict[str, Any]:
         state = await self.log.commit(
             lambda state: state.freeze(
-                message.dataset, message.version, message.position, message.held_out, message.questions
+                message.dataset,
+                message.version,
+                message.position,
+                message.held_out,
+                message.questions,
+                message.documents,
             )
         )
         return {"version": state.datasets[message.dataset].number}
 
 
-def _shown(submission: Submission, text: bytes | None) -> dict[str, Any]:
-    """Returns a submission for a page; its ``example`` is ``None`` if the store has lost the text."""
-    example = None if text is None else RatedExample.from_bytes(text).to_json()
-    return {"id": submission.id, "number": submission.number, "unix_s": submission.unix_s, "example": example}
+def _shown(submission: Submission, text: bytes | None, passages: int | None = None) -> dict[str, Any]:
+    """Returns a submission for a page, with so many ``passages`` of a document. If the store has no text, ``example`` is ``None``, or there
+    are no passages."""
+    shown = {"id": submission.id, "number": submission.number, "unix_s": submission.unix_s}
+    if not (summary := submission.document):
+        return shown | {"example": None if text is None else RatedExample.from_bytes(text).to_json()}
+    first = () if text is None else DocumentText.from_bytes(text).passages[:passages]
+    listed = [{"id": one.id, "heading": one.heading, "page": one.page, "text": one.text} for one in first]
+    title = first[0].title if first else ""
+    document = {"name": summary["name"], "title": title, "passages": listed, "count": summary["passages"]}
+    return shown | {"example": None, "document": document}
+
+
+def texts_in(submission: Submission, text: bytes) -> list[str]:
+    """Returns all that people have written in a submission's stored text."""
+    if submission.document:
+        document = DocumentText.from_bytes(text)
+        return [document.name, document.title, *(f"{one.heading} {one.text}" for one in document.passages)]
+    example = RatedExample.from_bytes(text)
+    return [*(one["content"] for one in example.prompt), example.chosen, example.rejected]

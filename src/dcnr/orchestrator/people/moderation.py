@@ -1,0 +1,117 @@
+"""Answers requests about moderation: undoing a review, the answers to correct, and the producers' search and decisions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Any
+
+from dcnr.errors import Refused, UsageError
+from dcnr.flow import Flow
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions, texts_in
+from dcnr.people import moderation
+from dcnr.people.directory import Directory
+from dcnr.people.log import Entry
+from dcnr.people.submissions import WITHDRAWN, Submission
+from dcnr.protocol import messages as m
+
+_SCANNED_EXAMPLES, _SCANNED_DOCUMENTS = 500, 10
+"""Most texts that one search request reads: some 16 and 30 MiB."""
+
+
+class Moderation:
+    """The handlers of requests about moderation. ``older`` finds the living orchestrators that would skip its log entries."""
+
+    def __init__(
+        self,
+        effects: Effects,
+        submissions: StoredSubmissions,
+        directory: StoredLog[Directory],
+        older: Callable[[], Flow[list[str]]],
+    ) -> None:
+        self._effects = effects
+        self._submissions = submissions
+        self._directory = directory
+        self._older = older
+
+    async def refuse_beside_older(self, what: str) -> None:
+        if older := await self._older():
+            raise Refused(
+                f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
+            )
+
+    async def undo(self, person: str, id: str) -> dict[str, Any]:
+        await self.refuse_beside_older("a review cannot be undone")
+        submissions = self._submissions
+        await submissions.fresh()
+        state = await submissions.log.commit(lambda state: moderation.undo(state, person, id, self._effects.unix_s()))
+        undone = moderation.find(state, id)
+        return await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
+
+    async def to_correct(self, before: int) -> dict[str, Any]:
+        waiting = moderation.to_correct(await self._submissions.fresh())
+        older = [one for one in waiting if not before or one.number < before]
+        shown = await self._submissions.shown(older[:PAGE])
+        return {"submissions": shown, "more": len(older) > PAGE, "total": len(waiting)}
+
+    async def moderate(self, message: m.ModerateSubmission) -> dict[str, Any]:
+        who = {"by": message.by, "via": message.via[:20], "reason": moderation.checked_reason(message.reason)}
+        await self.refuse_beside_older("submissions cannot be removed or reopened")
+        submissions = self._submissions
+        submission = moderation.find(await submissions.fresh(), message.submission)
+        await submissions.log.commit(
+            lambda state: moderation.moderate(submission, message.action, who | {"unix_s": self._effects.unix_s()})
+        )
+        await submissions.delete_texts([submission.id] * (submission.status == WITHDRAWN))
+        datasets = await submissions.datasets_holding([submission] * (message.action != "reopen"))
+        return {"submission": (await self._described([submission]))[0], "datasets": datasets}
+
+    async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
+        """Returns the submissions that match among the next ones, and the number below which to go on; 0 = there are no more."""
+        state = await self._submissions.fresh()
+        if message.submission:
+            return {"submissions": await self._described([moderation.find(state, message.submission)]), "before": 0}
+        if message.status not in ("", *moderation.STATUSES):
+            raise UsageError(f"unknown status {message.status[:40]!r}: expected {', '.join(moderation.STATUSES)}")
+        statuses = {message.status} if message.status else {*moderation.STATUSES} - {WITHDRAWN}
+        older = reversed(state.all[: message.before - 1] if message.before > 0 else state.all)
+        matching = (one for one in older if one.status in statuses and bool(one.document) == message.documents)
+        most = PAGE if not message.text else _SCANNED_DOCUMENTS if message.documents else _SCANNED_EXAMPLES
+        found = scanned = list(islice(matching, most))
+        more = next(matching, None) is not None
+        if wanted := _folded(message.text):
+            texts = await concurrently(self._effects, self._submissions.text, [one.id for one in scanned])
+            pairs = zip(scanned, texts, strict=True)
+            found = [one for one, text in pairs if text and wanted in _folded(" ".join(texts_in(one, text)))]
+        before = found[PAGE - 1].number if len(found) > PAGE else scanned[-1].number if more else 0
+        return {"submissions": await self._described(found[:PAGE]), "before": before}
+
+    async def _described(self, submissions: list[Submission]) -> list[dict[str, Any]]:
+        """Returns submissions with their authors and histories, as only producers see them."""
+        directory = await self._directory.fresh()
+
+        def name(person: str) -> str:
+            return "" if not person else "a removed person" if (one := directory.get(person)) is None else one.name
+
+        def event(entry: Entry) -> dict[str, Any]:
+            action = {"document": "add", "review": "approve" if entry.get("approve") else "reject"}
+            return {
+                "action": action.get(entry["do"], entry["do"]),
+                "by": name(entry.get("person", "")) or entry.get("by", ""),
+                "via": entry.get("via", ""),
+                "unix_s": entry.get("unix_s", 0.0),
+                "reason": entry.get("reason", ""),
+            }
+
+        shown, histories = await self._submissions.shown(submissions), await self._submissions.histories(submissions)
+        return [
+            item
+            | {"author": name(one.author), "history": list(map(event, entries)), "reasons": moderation.reasons(entries)}
+            for one, item, entries in zip(submissions, shown, histories, strict=True)
+        ]
+
+
+def _folded(text: str) -> str:
+    return " ".join(text.casefold().split())

@@ -1,0 +1,100 @@
+"""Decisions about submissions after their review, and about documents. Each returns an entry that older orchestrators would skip."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
+from dcnr.people.log import Entry
+from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, WITHDRAWN, Submission, Submissions
+
+REASON_CHARACTERS = 500
+"""Length limit of the reason for a rejection or removal. It stays in the log."""
+STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN)
+_OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
+"""The status that each action of a producer gives a submission."""
+
+
+def checked_reason(reason: str) -> str:
+    """Returns a reason on one line. Raises :class:`UsageError` if it is too long."""
+    if len(reason) > REASON_CHARACTERS:
+        raise UsageError(f"a reason has at most {REASON_CHARACTERS} characters, found {len(reason):,}: shorten it")
+    return " ".join(reason.split())
+
+
+def find(state: Submissions, name: str) -> Submission:
+    """Returns the submission with this id or number. Raises :class:`UnknownName`."""
+    if name in state.by_id:
+        return state.by_id[name]
+    if name.isdecimal() and len(name) < 19 and 0 < int(name) <= len(state.all):
+        return state.all[int(name) - 1]
+    raise UnknownName(f"there is no submission {name[:80]!r}")
+
+
+def add_document(state: Submissions, id: str, author: str, document: Mapping[str, Any], who: Entry) -> Entry | None:
+    """Logs a stored document. Without an ``author`` it is a producer's, and replaces that of the same name. ``who``: who acts, and when."""
+    if id in state.withdrawn:
+        raise Unavailable("the document took too long to be stored: add it again")
+    if id in state.by_id:
+        return None
+    replaced = None if author else state.documents.get((False, document["name"]))
+    ids = [] if replaced is None else [replaced.id]
+    return who | {"do": "document", "id": id, "person": author, "document": dict(document), "replaces": ids}
+
+
+def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | None:
+    """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
+    submission = find(state, id)
+    if submission.status in (REMOVED, WITHDRAWN):
+        raise Refused(f"the submission has been {submission.status} since, so its review cannot be undone")
+    return (
+        {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
+        if person in submission.reviews
+        else None
+    )
+
+
+def moderate(submission: Submission, action: str, who: Entry) -> Entry | None:
+    """Logs a producer's action. To remove a document always deletes its text. ``who``: who acts, when and why."""
+    if action not in _OUTCOMES:
+        raise UsageError(f"unknown action {action[:40]!r}: expected remove, reopen or delete")
+    action = "delete" if submission.document and action == "remove" else action
+    if submission.status == _OUTCOMES[action]:
+        return None
+    if submission.status == WITHDRAWN:
+        raise Refused(f"submission {submission.number} was withdrawn or deleted, and its text is gone")
+    if action == "reopen" and not submission.author:
+        raise Refused("a document that a producer has added has no review: remove it instead")
+    return who | {"do": action, "id": submission.id}
+
+
+def to_correct(state: Submissions) -> list[Submission]:
+    """Returns the answers that were rated as bad and have no correction, the newest first. Rejected ones of either kind do not count."""
+    standing = [one for one in state.all if one.status in (PENDING, APPROVED) and not one.document]
+    corrected = {one.corrects for one in standing}
+    return [one for one in reversed(standing) if not one.trains and one.id not in corrected]
+
+
+def holding(state: Submissions, submissions: Iterable[Submission]) -> Iterator[tuple[str, int]]:
+    """Yields id and version number of the datasets that were frozen with text of these submissions, or of earlier editions of a document."""
+    submissions = list(submissions)
+    names = {(one.author, one.document["name"]) for one in submissions if one.document}
+    examples = [one for one in submissions if one.trains]
+    for dataset, version in state.datasets.items():
+        documents = filter(None, map(state.by_id.get, version.documents))
+        if any(one.was_approved(version.position) for one in examples) or any(
+            one.document and (one.author, one.document["name"]) in names for one in documents
+        ):
+            yield dataset, version.number
+
+
+def reasons(entries: Iterable[Entry]) -> list[str]:
+    """Returns the reasons that still count, given the log entries about a submission."""
+    standing: dict[str, str] = {}
+    for entry in entries:
+        if entry["do"] == "reopen":
+            standing.clear()
+        else:
+            standing[entry.get("person", "")] = entry.get("reason", "")
+    return [reason for reason in standing.values() if reason]
