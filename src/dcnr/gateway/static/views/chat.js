@@ -2,14 +2,12 @@
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { newChat, useConversations } from "../conversations.js";
 import { ask, events } from "../live.js";
-import { Markdown, copy } from "../markdown.js";
-import { Banner, Failure, Untrusted } from "../parts.js";
+import { Banner, Failure } from "../parts.js";
 import { Rating, thanks } from "../sharing.js";
 import { count, sentence } from "../words.js";
+import { Answer, Composer, Question } from "./messages.js";
 
 const POLL_MS = 2000;
-const RATINGS = { good: "Good", bad: "Bad", better: "Write a better one" };
-const touch = matchMedia("(pointer: coarse)");
 const unsent = new Map(); // What was typed into each conversation, so that it survives a visit to another view.
 const titleOf = (chat) => chat.messages[0]?.content.slice(0, 80) || "New chat";
 
@@ -42,57 +40,6 @@ function Serving({ serving: { ready, reason, progress = 0, queue }, waiting }) {
   if (!ready) return html`<p class="muted">The model is loading${progress > 0 && `: ${Math.round(100 * progress)} %`}. You can type already.<progress value=${progress} aria-label="Loading" /></p>`;
   return waiting && queue > 0 && html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`;
 }
-
-// A text field that grows with its text. Enter submits, except on a touch screen.
-function Composer({ label, initial = "", action, onSubmit, onCancel, cancel, disabled, onText }) {
-  const [text, setText] = useState(initial);
-  useLayoutEffect(() => void onText?.(text), [text]);
-  const field = useRef();
-  useLayoutEffect(() => {
-    field.current.style.height = "auto";
-    field.current.style.height = `${field.current.scrollHeight + 2}px`;
-  }, [text]);
-  useEffect(() => void (touch.matches || field.current.focus()), []);
-  function submit(event) {
-    event.preventDefault();
-    if (!text.trim() || disabled) return;
-    onSubmit(text.trim());
-    setText("");
-  }
-  const enter = (event) => event.key === "Enter" && !event.shiftKey && !event.isComposing && !touch.matches && submit(event);
-  return html`
-    <form class="composer" onSubmit=${submit}>
-      <textarea ref=${field} rows="1" dir="auto" aria-label=${label} placeholder=${label} value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${enter} />
-      ${onCancel && html`<button type="button" class="quiet" onClick=${() => onCancel(text)}>${cancel}</button>`}
-      ${!disabled && html`<button>${action}</button>`}
-    </form>`;
-}
-
-function Question({ message, busy, onEdit }) {
-  const [editing, setEditing] = useState(false);
-  if (editing) return html`<${Composer} label="Edit the message" initial=${message.content} action="Send again" cancel="Cancel" onCancel=${(text) => (text === message.content || confirm("Discard your changes?")) && setEditing(false)} onSubmit=${(text) => (setEditing(false), onEdit(text))} />`;
-  return html`
-    <div class="message user">
-      <p dir="auto">${message.content}</p>
-      <div class="actions"><button disabled=${busy} onClick=${() => setEditing(true)}>Edit</button></div>
-    </div>`;
-}
-
-const Answer = ({ message, busy, onRetry, onRate }) => html`
-  <div class="message assistant">
-    ${message.reasoning && html`<details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`}
-    ${message.content ? html`<${Markdown} text=${message.content} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
-    <${Failure} error=${message.error} />
-    ${message.untrusted && html`<${Untrusted} />`}
-    ${message.note && html`<p class="muted note">${message.note}</p>`}
-    ${!message.writing && html`
-      <div class="actions">
-        ${onRate && message.content.trim() && Object.entries(RATINGS).map(([rating, text]) => html`
-          <button disabled=${busy || (message.rating && (message.rating !== "bad" || rating !== "better"))} aria-pressed=${String(message.rating === rating)} onClick=${() => onRate(rating)}>${text}</button>`)}
-        ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-        ${onRetry && html`<button disabled=${busy} onClick=${onRetry}>Retry</button>`}
-      </div>`}
-  </div>`;
 
 const Settings = ({ chat, models, change }) => html`
   <div class="settings">
