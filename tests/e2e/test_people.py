@@ -83,7 +83,7 @@ async def correct(page, ana, store):
     await page.keyboard.press("Enter")
     await press(page, "Write a better one")
     await page.get_by_label("Better answer").fill(ANSWER)
-    await shows(page, "datasets that were already frozen or exported keep it", "trained weights keep what they learned")
+    await shows(page, "datasets that were already made or exported keep it", "trained weights keep what they learned")
     await fits(page, "share")
     assert b"When?" not in texts_in(store)
     await press(page, "Submit")

@@ -138,7 +138,7 @@ def describe(summary: dict[str, Any]) -> str:
     """Puts a :meth:`Vote.summary` in one sentence."""
     low, high = summary["interval"]
     share = (
-        "" if summary["share"] is None else f", a share of {summary['share']:.0%} (interval {low:.0%} to {high:.0%})"
+        "" if summary["share"] is None else f", a share of {summary['share']:.0%} (likely {low:.0%} to {high:.0%})"
     )
     return (
         f"{summary['outcome']}: {summary['for_candidate']} ballots for the candidate, {summary['for_current']} against and "

@@ -1,44 +1,61 @@
-// The conversations of the chat page, which stay in this browser's local storage, one item each.
-import { useEffect, useState } from "./vendor/htm-preact.js";
+// The conversations of the chat page, which stay in this browser's local storage, one item each, and their export file.
+import { useState } from "./vendor/htm-preact.js";
+import { storage, useOtherTabs } from "./drafts.js";
 
-function stored(prefix) {
-  const items = Object.keys(localStorage).filter((name) => name.startsWith(prefix));
-  return items.flatMap((name) => {
-    try {
-      const chat = JSON.parse(localStorage.getItem(name));
-      return Array.isArray(chat.messages) ? [chat] : [];
-    } catch {
-      return [];
-    }
-  });
-}
+const FORMAT = "dcnr-conversations";
+// The types of the fields that an import takes. An answer's `first` is the index of the oldest message that the model saw.
+const OF_A_CHAT = { title: "string", system: "string", temperature: "number", think: "boolean", documents: "boolean", at: "number" };
+const OF_A_MESSAGE = { role: "string", content: "string", reasoning: "string", note: "string", error: "string", rating: "string", untrusted: "boolean", first: "number", passages: "object" };
+
+const stored = (prefix) => storage.names(prefix).map(storage.get).filter((chat) => Array.isArray(chat?.messages));
 
 // A new conversation with the settings of `like`. A `temperature` of null is the model's own.
 export const newChat = (like) => ({ id: `${Date.now()}-${Math.random().toString(36).slice(2)}`, model: "current", system: like?.system ?? "", temperature: like?.temperature ?? null, think: like?.think ?? false, messages: [] });
 
-// Returns a person's conversations, the newest first, a function that saves one, one that deletes one, and whether the storage is full.
+// Returns a person's conversations, the newest first, a function that saves one, and one that deletes one.
 export function useConversations(person) {
   const prefix = `dcnr-chat/${person}/`;
   const [chats, setChats] = useState(() => stored(prefix));
-  const [full, setFull] = useState(false);
-  useEffect(() => {
-    const reload = () => setChats(stored(prefix)); // Another tab has changed them.
-    addEventListener("storage", reload);
-    return () => removeEventListener("storage", reload);
-  }, [prefix]);
-  function save(chat) {
-    const saved = { ...chat, at: Date.now() };
-    setChats((old) => [saved, ...old.filter((one) => one.id !== chat.id)]);
-    try {
-      localStorage.setItem(prefix + chat.id, JSON.stringify(saved));
-      setFull(false);
-    } catch {
-      setFull(true);
-    }
+  useOtherTabs(() => setChats(stored(prefix)));
+  function put(id, chat) {
+    storage.set(prefix + id, chat);
+    setChats((old) => old.filter((one) => one.id !== id).concat(chat ?? []));
   }
-  function remove(id) {
-    localStorage.removeItem(prefix + id);
-    setChats((old) => old.filter((one) => one.id !== id));
-  }
-  return [[...chats].sort((a, b) => b.at - a.at), save, remove, full];
+  return [[...chats].sort((a, b) => b.at - a.at), (chat, at = Date.now()) => put(chat.id, { ...chat, at }), (id) => put(id)];
+}
+
+function fieldsOf(given, types, where) {
+  const names = Object.keys(types).filter((name) => (given?.[name] ?? null) !== null);
+  const wrong = names.find((name) => typeof given[name] !== types[name]);
+  if (wrong) throw new Error(`${where}: expected "${wrong}" to be of type ${types[wrong]}`);
+  return Object.fromEntries(names.map((name) => [name, given[name]]));
+}
+
+function checkedMessage(given, at, where) {
+  const message = fieldsOf(given, OF_A_MESSAGE, where);
+  const { content, first = 0, passages = [] } = message;
+  const role = at % 2 ? "assistant" : "user";
+  if (message.role !== role || content === undefined) throw new Error(`${where}: expected the "role" ${role} and a "content"`);
+  if (first % 2 !== 0 || first < 0 || first > at) throw new Error(`${where}: expected "first" to be the index of an earlier question`);
+  if (!Array.isArray(passages) || !passages.every((id) => typeof id === "string" && /^[\w-]+$/.test(id))) throw new Error(`${where}: expected "passages" to be a list of ids`);
+  return message;
+}
+
+// A conversation as it is in a file. It has no id there, so an import cannot replace one.
+function portable(chat, index) {
+  const where = `conversation ${index + 1}`;
+  if (!Array.isArray(chat?.messages) || chat.messages.length % 2) throw new Error(`${where}: expected "messages", a list of questions with their answers`);
+  return { ...fieldsOf(chat, OF_A_CHAT, where), messages: chat.messages.map((one, at) => checkedMessage(one, at, `${where}, message ${at + 1}`)) };
+}
+
+export const exported = (chats) => JSON.stringify({ format: FORMAT, conversations: chats.map(portable) }, null, 2);
+
+// Returns the conversations in an export `file` that `chats` lacks, and how many others it has. Throws an error that says what is wrong.
+export async function imported(file, chats) {
+  const content = await new Response(file).json().catch(() => null);
+  if (content?.format !== FORMAT || !Array.isArray(content.conversations)) throw new Error(`the file is ${content ? "not an export of this page" : "not JSON, or incomplete"}`);
+  const textOf = (chat) => JSON.stringify([chat.title, chat.system, chat.messages.map((one) => one.content)]);
+  const present = new Set(chats.map(textOf));
+  const added = content.conversations.map((chat, index) => ({ ...newChat(), ...portable(chat, index) })).filter((chat) => !present.has(textOf(chat)));
+  return [added, content.conversations.length - added.length];
 }

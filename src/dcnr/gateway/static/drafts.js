@@ -28,7 +28,9 @@ export const storage = {
 // Calls `onChange` when another tab has changed the storage.
 export const useOtherTabs = (onChange) => useEffect(() => (addEventListener("storage", onChange), () => removeEventListener("storage", onChange)));
 
-export const draftItem = (me, name) => `dcnr-draft/${me.person ?? "gateway"}/${name}`;
+const draftItem = (me, name) => `dcnr-draft/${me.person ?? "gateway"}/${name}`;
+// The storage items of a person's drafts whose names begin with `prefix`.
+export const draftsOf = (me, prefix) => storage.names(draftItem(me, prefix));
 
 // Like `useState`, but the value stays in the browser under a person's `name` for it. Setting no value discards the draft.
 export function useDraft(me, name, initial = "") {

@@ -1,5 +1,6 @@
 // The dialog in which a person sees exactly what a submission shares and with whom, and the display of an example.
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { useDraft } from "./drafts.js";
 import { send, useAction } from "./live.js";
 import { Failure } from "./parts.js";
 import { Passages } from "./sources.js";
@@ -7,6 +8,7 @@ import { count, number } from "./words.js";
 
 const SHOWN = 3;
 const ROLES = { system: "System prompt", user: "Question", assistant: "Earlier answer" };
+const TO_CORRECT = "Every member sees this among the answers to correct, without your name. A correction copies it, and stays if you withdraw yours.";
 
 const Text = ({ label, tone = "", children }) => html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
 
@@ -27,11 +29,12 @@ const Audience = ({ me }) => html`
     <li><b>Who sees it:</b> ${me.community
       ? `${me.approvals ? `the other people of ${me.community}, who review it without your name; ` : ""}those who run the community, who can tell that it is yours; and, once it is in a dataset, every member.`
       : "whoever runs this network or one of its machines."} Voters may be shown its question.</li>
-    <li><b>You can withdraw it</b> under Examples. That deletes the text, also from the mirror.</li>
-    <li><b>What withdrawal cannot undo:</b> datasets that were already frozen or exported keep it, every member can read frozen datasets, and trained weights keep what they learned.</li>
+    <li><b>You can withdraw it</b> under Examples. That deletes the text, also from the backup copy.</li>
+    <li><b>What withdrawal cannot undo:</b> datasets that were already made or exported keep it, every member can read those, and trained weights keep what they learned.</li>
   </ul>`;
 
-// Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or nothing if the person has cancelled.
+// Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or false if the person has cancelled,
+// or nothing if the browser has closed the dialog, as it does at the second Escape.
 export function Sharing({ me, examples, ready = true, edited = false, onClose, children }) {
   const dialog = useRef();
   const [all, setAll] = useState(false);
@@ -42,9 +45,9 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
     (dialog.current.querySelector("textarea") ?? dialog.current.querySelector("h2")).focus();
     dialog.current.scrollTop = 0;
   }, []);
-  const mayClose = () => !edited || confirm("Discard your answer?");
+  const cancel = () => (!edited || confirm("Discard your answer?")) && onClose(false);
   return html`
-    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${(event) => mayClose() || event.preventDefault()}>
+    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${(event) => (event.preventDefault(), cancel())}>
       <h2 tabindex="-1">Share ${examples.length === 1 ? "this example" : count(examples.length, "example")}?</h2>
       <div class="sheet">
         ${children}
@@ -54,26 +57,48 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
       <${Audience} me=${me} />
       <${Failure} error=${error} />
       <div class="row end">
-        <button class="quiet" onClick=${() => mayClose() && onClose()}>Cancel</button>
+        <button class="quiet" onClick=${cancel}>Cancel</button>
         <button disabled=${busy || !ready} onClick=${submit}>${busy ? "Submitting…" : "Submit"}</button>
       </div>
     </dialog>`;
 }
 
-// The dialog for a rating of the last of `messages`: good, bad or better. `onClose` also gets the better answer.
-export function Rating({ me, messages, rating, onClose }) {
-  const [earlier, answer] = [messages.slice(0, -1), messages.at(-1).content];
-  const [better, setBetter] = useState(answer);
-  const [whole, setWhole] = useState(earlier.every((one) => one.role !== "assistant" || ["good", "better"].includes(one.rating)));
-  const prompt = earlier.filter((one, at) => whole || one.role === "system" || at === earlier.length - 1).map(({ role, content }) => ({ role, content }));
-  const ready = rating !== "better" || !["", answer.trim()].includes(better.trim());
-  const example = { prompt, chosen: { good: answer, better: ready ? better : "" }[rating] ?? "", rejected: rating === "good" ? "" : answer };
+// Leaves out the oldest turns of an example until it has at most the size that the gateway accepts.
+function fitted(me, example) {
+  const prompt = [...example.prompt];
+  const oldest = prompt[0].role === "system" ? 1 : 0;
+  while (prompt.length > oldest + 2 && new TextEncoder().encode(JSON.stringify({ ...example, prompt })).length > me.example_bytes) prompt.splice(oldest, 2);
+  return { ...example, prompt };
+}
+
+// The dialog for a better answer than `example.rejected`, which is kept as the `draft` of that name. `onClose` also gets the answer.
+export function Correction({ me, draft, example, onClose, children }) {
+  const [better, setBetter] = useDraft(me, draft, example.rejected);
+  const ready = !["", example.rejected.trim()].includes(better.trim());
+  function close(reply) {
+    if (reply !== undefined) setBetter();
+    onClose(reply, better.trim());
+  }
   return html`
-    <${Sharing} me=${me} examples=${[example]} ready=${ready} edited=${better !== answer} onClose=${(reply) => onClose(reply, better.trim())}>
-      ${rating === "better" && html`<label class="field">Better answer<textarea rows="4" value=${better} onInput=${(event) => setBetter(event.target.value)} /></label>`}
-      ${earlier.some((one) => one.role === "assistant") && html`
-        <label class="check"><input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> Include the earlier messages. The model learns their answers too.</label>`}
+    <${Sharing} me=${me} examples=${[fitted(me, { ...example, chosen: ready ? better : "" })]} ready=${ready} edited=${better !== example.rejected} onClose=${close}>
+      <label class="field">Better answer<textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} /></label>
+      ${example.passages?.length > 0 && html`<div><p class="muted note">Cite a passage by its number, as in [1].</p><${Passages} ids=${example.passages} open /></div>`}
+      ${children}
     <//>`;
+}
+
+// The dialog for a rating of the last of `messages`: good, bad or better.
+export function Rating({ me, draft, messages, rating, onClose }) {
+  const [earlier, { content, passages, corrects }] = [messages.slice(0, -1), messages.at(-1)];
+  const answers = earlier.filter((one) => one.role === "assistant");
+  // Earlier answers come without their passages, so they would teach the model to cite what it has not read.
+  const [whole, setWhole] = useState(answers.every((one) => ["good", "better"].includes(one.rating) && !one.passages?.length));
+  const prompt = earlier.filter((one, at) => whole || one.role === "system" || at === earlier.length - 1).map(({ role, content }) => ({ role, content }));
+  const example = { prompt, chosen: "", rejected: "", [rating === "good" ? "chosen" : "rejected"]: content, ...(passages?.length && { passages }) };
+  const choice = answers.length > 0 && html`
+    <label class="check"><input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> Include the earlier messages, as far as the model saw them and they fit. The model learns their answers too.</label>`;
+  if (rating === "better") return html`<${Correction} me=${me} draft=${draft} example=${{ ...example, corrects }} onClose=${onClose}>${choice}<//>`;
+  return html`<${Sharing} me=${me} examples=${[fitted(me, example)]} onClose=${onClose}>${rating === "bad" && TO_CORRECT}${choice}<//>`;
 }
 
 export const thanks = (reply) =>

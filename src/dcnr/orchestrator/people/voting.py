@@ -106,7 +106,7 @@ class Voting:
             text = await self.submissions.text(id)
             if text is not None and not vote.obstacle(person, (example := RatedExample.from_bytes(text)).turns[-1]):
                 return example
-        raise Refused(f"there is no {'further ' * bool(pool)}held-out question: ask one of your own")
+        raise Refused(f"there is no {'further ' * bool(pool)}test question: ask one of your own")
 
     async def cast(self, person: str, message: m.CastBallot) -> dict[str, Any]:
         ballot = Ballot(
