@@ -71,11 +71,11 @@ def test_a_producers_document_needs_no_review_and_replaces_the_one_of_its_name()
 def test_the_text_of_a_document_is_where_mirrors_verify_and_delete_it_and_older_sweeps_do_not():
     objects = {}
     orchestrator = Orchestrator(objects)
-    id = orchestrator.ask(add("rules.md", "secret"))["id"]
-    (key,) = (key for key, data in objects.items() if b"secret" in data)
+    id = orchestrator.ask(add("rules.md", "confidential"))["id"]
+    (key,) = (key for key, data in objects.items() if b"confidential" in data)
     assert (key.startswith(TEXTS), layout.hash_in(key)) == (False, id.removeprefix("document-"))
     orchestrator.ask(moderate(id, "remove"))
-    assert not has(objects, "secret")
+    assert not has(objects, "confidential")
     assert (tombstone_key(id) in objects, layout.withdrawn_texts(objects)) == (True, {key})
 
 
@@ -241,11 +241,11 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
     orchestrator = Orchestrator(objects).add("Ana", "Ben")
     (id,) = orchestrator.ask(submit("Ana", "question"))["submissions"]
     orchestrator.ask(m.ReviewSubmission(key="Ben", submission=id, reason="unclear"))
-    upload = m.UploadDocument(key="Ana", text=document("b.md", "secret"))
-    requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove"), add("a.md", "secret"), upload
+    upload = m.UploadDocument(key="Ana", text=document("b.md", "confidential"))
+    requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove"), add("a.md", "confidential"), upload
     for request in requests:
         assert "older orchestrator at attic:1" in orchestrator.ask(request).reason
-    assert (has(objects, "secret"), own(orchestrator, "Ana")) == (False, [("rejected", "unclear")])
+    assert (has(objects, "confidential"), own(orchestrator, "Ana")) == (False, [("rejected", "unclear")])
     orchestrator.run_for(2 * LIMITS.lease_s)
     assert all(isinstance(orchestrator.ask(request), dict) for request in requests)
 
