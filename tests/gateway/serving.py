@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -26,6 +28,7 @@ from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
+from dcnr.retrieval.library import Library
 from dcnr.roles.web import server_of
 from tests.tool_templates import call_format
 
@@ -155,11 +158,12 @@ async def served(
 ) -> AsyncIterator[str]:
     """The address of a gateway in this process. ``calls``: the orchestrator for people."""
     changed = replace(Limits(), **limits)
-    people = calls and People(calls, read_upload, changed)
+    home = TemporaryDirectory(ignore_cleanup_errors=True)
+    people = calls and People(calls, read_upload, changed, Library(calls, Path(home.name)))
     server = server_of(application(Network(model), access, changed, watched, people), changed, tls)
     done = asyncio.Event()
     server.main_loop = done.wait  # uvicorn's own polls for the end.
-    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+    with home, socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         serving = asyncio.create_task(server.serve([listener]))
         try:
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"

@@ -21,6 +21,7 @@ from dcnr.gateway import (
     models,
     monitoring,
     responses_api,
+    search,
     tokenization,
 )
 from dcnr.gateway.errors import refuse
@@ -53,7 +54,7 @@ def application(
         *tokenization.ROUTES,
     ]
     if people is not None:
-        personal += [*contributions.ROUTES, *ballots.routes()]
+        personal += [*contributions.ROUTES, *ballots.routes(), *search.ROUTES]
     routes = [*personal, *monitoring.ROUTES]
     if watched is not None:
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]

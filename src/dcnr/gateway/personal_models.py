@@ -18,6 +18,7 @@ from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
 from dcnr.inference.outputs import TokenChunk
 from dcnr.people.examples import RatedExample
+from dcnr.retrieval.library import Library
 from dcnr.session.release import CURRENT
 
 _TOKENS_PER_COMPLETION = 256
@@ -25,10 +26,10 @@ _TOKENS_PER_COMPLETION = 256
 
 
 class People:
-    """The state that a gateway has for people: their keys and their queue."""
+    """The state that a gateway has for people: their keys, their queue and their documents."""
 
-    def __init__(self, calls: PeopleCalls, read_examples: ReadExamples, limits: Limits) -> None:
-        self.calls = calls
+    def __init__(self, calls: PeopleCalls, read_examples: ReadExamples, limits: Limits, library: Library) -> None:
+        self.calls, self.library = calls, library
         self._read_examples = read_examples
         self._reader = ThreadPoolExecutor(1)
         """The thread that reads uploads. Those of asyncio are needed by every chat request."""

@@ -89,6 +89,7 @@ async def serve_gateway(
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
     from dcnr.inference.chat.templates import ChatTemplates
+    from dcnr.retrieval.library import Library
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)
@@ -103,7 +104,9 @@ async def serve_gateway(
         TextModels(client, templates, options.precision, options.warn) as models,
         DashboardFeed(client, access.public_url) as watch,
     ):
-        people = People(client, _read_examples, client.limits)
+        people = People(
+            client, _read_examples, client.limits, Library(client, options.home / "search", options.network)
+        )
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
@@ -123,7 +126,7 @@ async def serve_gateway(
             processes.on_stop_in(asyncio.get_running_loop(), end)
         tasks = {asyncio.create_task(_announce(client, url, announcing, public=bool(access.public_url)))}
         await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S * announcing.is_set())
-        tasks.add(asyncio.create_task(end_when_stopping()))
+        tasks |= {asyncio.create_task(end_when_stopping()), asyncio.create_task(people.library.watch())}
         if not access.keys:
             tasks.add(asyncio.create_task(local.watch()))
             if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.

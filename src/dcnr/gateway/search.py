@@ -1,0 +1,37 @@
+"""The endpoints that search the community's documents, and that look up passages by their ids."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from starlette.requests import Request
+
+from dcnr.gateway.contributions import JSON, people_of, route
+from dcnr.gateway.fields import Fields
+
+_IDS_MOST = 200
+
+
+async def _search(request: Request, fields: Fields) -> dict[str, Any]:
+    library, limit = people_of(request).library, fields.integer("limit", 3, 1, 20)
+    messages = [{"role": one.text("role"), "content": one.text("content")} for one in fields.objects("messages")]
+    asked = messages or fields.text("query")
+    found = await library.search(asked, limit) if asked else await library.refresh()
+    sources = [source.to_json() | {"number": number} for number, source in enumerate(found or (), 1)]
+    return {
+        "sources": sources,
+        "documents": library.count,
+        "trusted_only": library.trusted_only,
+        "indexing": library.indexing,
+    }
+
+
+async def _passages(request: Request, fields: Fields) -> dict[str, Any]:
+    library, ids = people_of(request).library, request.query_params.get("ids", "").replace(",", " ").split()
+    if len(ids) > _IDS_MOST:
+        raise fields.refused("ids", f"at most {_IDS_MOST} are possible, found {len(ids)}")
+    found = await library.passages(ids)
+    return {"sources": [found[id].to_json() if id in found else None for id in ids], "indexing": library.indexing}
+
+
+ROUTES = route("search", _search, post=JSON), route("passages", _passages)

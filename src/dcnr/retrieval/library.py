@@ -1,0 +1,165 @@
+"""Searches a network's documents in a local index, which it keeps in step with the store."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from sqlite3 import Connection
+from typing import Any, TypeVar
+
+from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Unavailable
+from dcnr.people.document_calls import Calls, document_texts, list_documents
+from dcnr.protocol import messages as m
+from dcnr.retrieval.index import Index, Source, select
+from dcnr.retrieval.ranking import rank
+
+logger = logging.getLogger(__name__)
+Result = TypeVar("Result")
+
+_PATIENCE_S = 2.0
+"""Time for which a search waits for an orchestrator, and for an update of the index that has just begun."""
+_POLL_S = 10.0
+"""Time after which a gateway without searches learns of new and removed documents."""
+_BATCH_BYTES = 1 << 20
+
+
+class Library:
+    """The documents of the network that ``calls`` reaches. The index is in ``folder``, and is rebuilt if ``network`` is another one."""
+
+    def __init__(self, calls: Calls, folder: Path, network: str = "") -> None:
+        self._calls, self._index = calls, Index(folder, network)
+        self._threads = ThreadPoolExecutor(3)  # Those of asyncio are needed by every chat request.
+        self._approved: frozenset[str] | None = None
+        """Ids of the documents that may be returned; ``None`` = neither an orchestrator nor the index has been asked."""
+        self._revision, self._listings, self._listing = "", 0, asyncio.Lock()
+        self._updating: asyncio.Task[None] | None = None
+        self._updated_by = 0.0
+        """Loop time until which searches wait for the update."""
+        self._complete = self._damaged = False
+        self.problem = ""
+        """Why the last update of the index has failed."""
+        self.trusted_only = True
+        """Whether the charter keeps requests with passages on trusted PNodes, which is assumed until an orchestrator has answered."""
+
+    @property
+    def count(self) -> int:
+        """Number of documents at the last search or refresh."""
+        return len(self._approved or ())
+
+    @property
+    def indexing(self) -> bool:
+        return self._updating is not None and not self._updating.done()
+
+    async def search(self, asked: str | Sequence[Mapping[str, Any]], limit: int = 3) -> list[Source]:
+        """Returns the best passages for a text, or for the last user message of a conversation whose contents are texts; none if nothing
+        fits. Raises :class:`Unavailable` if that may be due to a failure of the index."""
+        questions = [asked] if isinstance(asked, str) else [one["content"] for one in asked if one["role"] == "user"]
+        found = await self._read(lambda db, approved: rank(db, questions or [""], approved, limit))
+        if self.problem and self.count and not found:
+            raise Unavailable(self.problem)
+        return found
+
+    async def passages(self, ids: Iterable[str]) -> dict[str, Source]:
+        """Returns those of the passages that an approved document has, by their ids."""
+        found = await self._read(
+            lambda db, approved: [one for id in ids for _, one in select(db, "id", id) if one.document in approved]
+        )
+        return {one.passage.id: one for one in found}
+
+    async def refresh(self, *, wait: bool = False) -> None:
+        """Learns which documents are approved, and starts an update of the index if it needs one. ``wait``: until it has ended."""
+        loop, seen = asyncio.get_running_loop(), self._listings
+        async with self._listing:
+            if (
+                seen == self._listings
+            ):  # Otherwise a listing has begun since this call, and knows of every removal before it.
+                self._listings += 1
+                with suppress(DCNRError, TimeoutError):
+                    await self._list()
+        if not self._complete and not self.indexing:
+            self._updating, self._updated_by = asyncio.create_task(self._update()), loop.time() + _PATIENCE_S
+        if self._updating and self.indexing:
+            await asyncio.wait([self._updating], timeout=None if wait else max(self._updated_by - loop.time(), 0))
+
+    async def watch(self) -> None:
+        """Refreshes until it is cancelled."""
+        try:
+            while True:
+                await self.refresh()
+                await asyncio.sleep(_POLL_S)
+                self._complete = False  # A standby's mirror may have lacked a text.
+        finally:
+            if self._updating and self._updating.cancel():
+                await asyncio.wait([self._updating])
+
+    async def _list(self) -> None:
+        try:
+            async with asyncio.timeout(_PATIENCE_S):  # An empty page, because a long list can take longer.
+                listed = await self._calls.expect(m.ListDocuments(revision=self._revision, after=2**53), m.DocumentList)
+            if changed := listed.revision != self._revision:
+                listed = await list_documents(self._calls)
+        except NotInThisVersion:
+            changed, listed = True, m.DocumentList(revision="", documents=(), more=False)
+        self._revision, self.trusted_only = listed.revision, listed.trusted_only
+        if changed and (approved := frozenset(one.id for one in listed.documents)) != self._approved:
+            self._approved, self._complete = approved, False
+
+    async def _read(
+        self, query: Callable[[Connection, frozenset[str]], list[Source]], retry: bool = True
+    ) -> list[Source]:
+        def run() -> list[Source]:
+            with self._index.connect() as db:
+                return query(db, self._approved or frozenset())
+
+        await self.refresh()
+        try:
+            return await self._run(run) if self._approved else []
+        except CorruptObject as error:
+            if not retry:
+                raise Unavailable(self.problem or "the search index is being rebuilt: try again later") from error
+            self._damaged, self._complete = True, False
+            return await self._read(query, retry=False)
+
+    async def _update(self) -> None:
+        try:
+            while not self._complete:
+                self._complete = True
+                try:
+                    await self._copy()
+                except CorruptObject as error:
+                    logger.info("the search index is rebuilt: %s", error)
+                    self._damaged = True
+                    await self._copy()
+            self.problem = ""
+        except DCNRError as error:
+            if self.problem != str(error):
+                logger.warning("documents cannot be indexed: %s", error)
+            self.problem, self._complete = str(error), False
+
+    async def _copy(self) -> None:
+        """Makes the index hold exactly the approved documents. Without any, there is no file."""
+        if self._damaged or self._approved == frozenset():
+            self._damaged = False
+            await self._run(self._index.delete)
+        if not self._approved and not self._index.folder.joinpath("index.sqlite").exists():
+            return
+        indexed = await self._run(self._index.documents)
+        approved = self._approved = indexed if self._approved is None else self._approved
+        if removed := indexed - approved:
+            self._damaged = True  # If the disk has no room for the removal, the next update deletes the file.
+            await self._run(self._index.remove, removed)
+            self._damaged = False
+        batch: list[tuple[str, bytes]] = []
+        async for pair in document_texts(self._calls, sorted(approved - indexed)):
+            batch.append(pair)
+            if sum(len(text) for _, text in batch) >= _BATCH_BYTES:
+                await self._run(self._index.add, batch)
+                batch = []
+        await self._run(self._index.add, batch)
+
+    async def _run(self, function: Callable[..., Result], *arguments: object) -> Result:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, function, *arguments)

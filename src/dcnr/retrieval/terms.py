@@ -1,0 +1,56 @@
+"""Turns text of any script into index terms, without knowing its language. After a change, increment ``index.FORMAT``."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from functools import lru_cache
+
+_HAN = "\u3005\u3400-\u9fff\U00020000-\U000323af"
+_UNSPACED = f"{_HAN}\u3041-\u309a\u30a1-\u30fa\u30fc\u0e01-\u0eff\u1000-\u109f\u1780-\u17d3\uac00-\ud7a3"
+"""Chinese, Japanese, Thai, Lao, Burmese and Khmer have no spaces between words, and Korean has none before its particles."""
+UNSPACED = re.compile(f"[{_UNSPACED}]")
+_INDIC = "\u0900-\u0963\u0970-\u0dff\u0f40-\u0fbc"
+"""Scripts whose vowels are combining marks, at which ``\\w`` would end a word."""
+_WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]|[{_INDIC}])+")
+_THOUSANDS = re.compile(r"(?<=[0-9])[,.' ](?=[0-9]{3}\b)")
+_IGNORED = re.compile("[\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0640\u064b-\u065f\u0670\u00ad\u200c\u200d]")
+"""Accents, the optional vowels of Hebrew and Arabic, soft hyphens and joiners."""
+_LETTERS = dict(zip("ıłøđىیکةךםןףץ", "ilodييكهכמנפצ", strict=True))
+_VARIANT = re.compile(rf"[{''.join(_LETTERS)}]|[^\D0-9]")
+_PREFIX = re.compile("^(?:[وفبك]?ال|لل|[והבלמשכ]{1,2})(?=...)")
+"""The articles and prepositions that Arabic and Hebrew attach to a word."""
+_ENDING = re.compile(
+    "(?<=...)(?:ings?|ied|ed|e[nmr]|ern|[aeiouy]*s?|[аеиоуыэюяь]+(?:[вмх]|ми|го|му)?|[αεηιουω]+[νσ]?|ات|ون|ين|ه|ימ|ות|ה)$"
+    "|(?<=..)[\u093e-\u094c\u0902]+$"
+)
+"""Frequent inflections in Latin, Cyrillic, Greek, Arabic, Hebrew and Devanagari letters. The terms of a word's beginning cover others."""
+
+
+def fold(text: str) -> str:
+    """Removes differences of case, accents and width, and writes all digits in ASCII."""
+    text = unicodedata.normalize("NFC", _IGNORED.sub("", unicodedata.normalize("NFKD", text).casefold()))
+    return _VARIANT.sub(lambda match: _LETTERS.get(match[0]) or str(int(match[0])), text)
+
+
+def words(text: str) -> list[str]:
+    """Splits folded text into words, numbers, and runs of a script without spaces."""
+    return _WORD.findall(_THOUSANDS.sub("", text))
+
+
+@lru_cache(20_000)
+def word_terms(word: str) -> tuple[str, ...]:
+    """The terms of a word. Its other forms, and compounds with it, share some of them."""
+    if word[0].isdecimal():  # The sorted parts make 2025-03-07 equal to 7.3.2025.
+        parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", word)]
+        return tuple(dict.fromkeys([*parts, "x".join(sorted(parts))]))
+    if UNSPACED.match(word):  # Pairs of characters, and the characters that can be a word.
+        pairs = (word[start : start + 2] for start in range(len(word) - 1))
+        return (*pairs, *re.findall(f"[{_HAN}]|^[\uac00-\ud7a3]", word))
+    stem = _ENDING.sub("", _PREFIX.sub("", word), count=1)
+    return tuple(dict.fromkeys([stem[:7], stem[:4], stem[-5:]]))
+
+
+def terms(text: str) -> list[str]:
+    """All terms of a text. They contain no ASCII characters other than letters and digits."""
+    return [term for word in words(fold(text)) for term in word_terms(word)]

@@ -1,0 +1,56 @@
+"""The documents of a network, with an orchestrator's replies about them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from typing import Any
+
+from dcnr.people.documents import DocumentText, Passage
+from dcnr.protocol import messages as m
+
+CLUB = {
+    "pool": "The swimming pool is in Mill Street. It opens at 7 and closes at 21. A ticket costs 4 euros.",
+    "library": "The library lends books for three weeks. It closes at 18, and closes early on holidays.",
+    "board": "Anna Berg is the treasurer of the club. The membership fee is 60 euros a year.",
+}
+
+
+class Store:
+    """Implements ``Calls``. ``error`` is raised by every request, and texts are only read while ``readable`` is set."""
+
+    def __init__(self, **texts: str) -> None:
+        self.documents: dict[str, tuple[int, str, bytes]] = {}
+        self.requests: list[m.Message] = []
+        self.error: Exception | None = None
+        self.trusted_only = False
+        self.readable = asyncio.Event()
+        self.readable.set()
+        for name, text in texts.items():
+            self.add(name, text)
+
+    def add(self, name: str, *texts: str, title: str = "", heading: str = "") -> None:
+        passages = tuple(Passage(title=title, heading=heading, text=text) for text in texts)
+        data = DocumentText(name=name, title=title, source_sha256="", passages=passages).to_bytes()
+        number = max((one[0] for one in self.documents.values()), default=0) + 1
+        self.documents[name] = number, f"document-{hashlib.sha256(data).hexdigest()}", data
+
+    async def expect(self, message: m.Message, kind: type[Any]) -> Any:
+        self.requests.append(message)
+        if self.error:
+            raise self.error
+        if isinstance(message, m.ReadDocuments):
+            await self.readable.wait()
+            texts = {id: data for _, id, data in self.documents.values()}
+            return m.DocumentTexts(texts=tuple(texts.get(id, b"") for id in message.ids[:50]))
+        assert isinstance(message, m.ListDocuments)
+        revision = hashlib.sha256(str(sorted(id for _, id, _ in self.documents.values())).encode()).hexdigest()
+        infos = [
+            m.DocumentInfo(
+                id=id, number=number, name="", source_sha256="", passages=1, size_bytes=1, unix_s=0, uploaded=False
+            )
+            for number, id, _ in sorted(self.documents.values())
+            if number > message.after and revision != message.revision
+        ]
+        page = tuple(infos[:50])
+        return m.DocumentList(revision=revision, documents=page, more=len(infos) > 50, trusted_only=self.trusted_only)
