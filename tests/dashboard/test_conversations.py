@@ -16,7 +16,7 @@ RELEASED = {
     "at": 1700000000000,
     "messages": [
         {"role": "user", "content": "When do we meet?"},
-        {"role": "assistant", "content": "On ＭＯＮＤＡＹＳ [1].", "note": "Stopped.", "id": "1700000000000-abc"},  # noqa: RUF001
+        {"role": "assistant", "content": "On ＭＯＮＤＡＹＳ [1].", "note": "Stopped.", "id": "1700000000000-abc"},
     ],
 }
 """A conversation as released versions of the page store it."""
