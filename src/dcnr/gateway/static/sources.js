@@ -12,7 +12,7 @@ addEventListener("hashchange", () => known.clear());
 // Returns the ids of sources that have just arrived, which then need no request.
 export const idsOf = (sources) => sources.map((one) => (known.set(one.id, one), one.id));
 
-// All components of a page share few requests, one after the other, because a person's requests are limited.
+// Passages are loaded together, in few requests and one after the other, because a person's requests are limited.
 async function loadWanted() {
   const missing = [...wanted].filter((id) => !known.has(id));
   wanted.clear();
