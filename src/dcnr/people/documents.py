@@ -17,6 +17,10 @@ PASSAGE_CHARACTERS = 4000
 """Length limit of a passage's text, well above 300 tokens in any script."""
 LABEL_CHARACTERS = 300
 """Length limit of a document's name, and of a title or heading."""
+PASSAGES_INSTRUCTION = (
+    "Answer in one short sentence from the passages, followed by the passage's number in square brackets."
+)
+"""Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens."""
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
@@ -101,5 +105,4 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
         f"[{number}] {', '.join(dict.fromkeys(filter(None, (one.title, one.heading))))}\n{one.text}"
         for number, one in passages.items()
     )
-    instruction = "Answer from the passages above, and cite the one you use by its number, like [1]."
-    return "\n\n".join((*quoted, instruction, question))
+    return "\n\n".join((*quoted, f"Question: {question}", PASSAGES_INSTRUCTION))

@@ -10,6 +10,7 @@ from typing import Any
 
 from dcnr.data.text.tokenizer import Tokenizer
 from dcnr.inference.special_tokens import end_tokens, named_tokens
+from dcnr.people.documents import PASSAGES_INSTRUCTION
 from dcnr.session.release import Release
 
 
@@ -51,10 +52,12 @@ class ChatFormat:
         return frozenset(re.findall(r"""replace\(["'](/\w+)["'], *["']{2}\)""", self.chat_template))
 
     def escaped(self, value: Any) -> Any:
-        """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message."""
+        """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message. In a message with
+        passages of documents, it escapes the other added tokens too."""
         match value:
             case str():
-                return self.tokenizer.escape(value, self._deleted)
+                text = self.tokenizer.escape_added(value) if PASSAGES_INSTRUCTION in value else value
+                return self.tokenizer.escape(text, self._deleted)
             case Mapping():
                 return {self._escaped_key(key): self.escaped(inner) for key, inner in value.items()}
             case list() | tuple():

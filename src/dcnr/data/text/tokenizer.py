@@ -138,16 +138,26 @@ class Tokenizer:
             return text
         for word in deleted:
             text = re.sub(rf"(?<=\S)(?={re.escape(word)})", _BREAK, text)
-        for number, name in self.special.items():
-            if len(name) > 1 and name in text:
-                # Where removing the mark would give the token after all, an invisible character has to stay.
-                stays = self.encode_prompt(broken := f"{name[0]}{_BREAK}{name[1:]}", begins=False).count(number)
-                text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
+        text = self._marked(text, self.special)
         # A template may trim the text and join it with the next one, as Gemma 4's does with consecutive answers.
         end = len(text.rstrip())
         for at in reversed(range(max(0, end - self.longest), end)):
             if text[at:end] in self._special_beginnings:
                 return f"{text[: at + 1]}{_BREAK}{text[at + 1 :]}"
+        return text
+
+    def escape_added(self, text: str) -> str:
+        """Mark the names of all added tokens, such as ``<think>``, as :meth:`escape` does for the special ones. Runs of spaces are exempt."""
+        return self._marked(
+            self.unescape(text), {number: name for number, name in self.added.items() if name.strip(" \t\r\n\u2581")}
+        )
+
+    def _marked(self, text: str, names: Mapping[int, str]) -> str:
+        for number, name in names.items():
+            if len(name) > 1 and name in text:
+                # Where removing the mark would give the token after all, an invisible character has to stay.
+                stays = self.encode_prompt(broken := f"{name[0]}{_BREAK}{name[1:]}", begins=False).count(number)
+                text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
         return text
 
     @staticmethod
