@@ -137,6 +137,15 @@ def test_the_key_of_an_orchestrator_is_that_of_its_home(people: tuple[Person, ..
 # --- files -----------------------------------------------------------------------------------------------------
 
 
+def test_documents_can_be_kept_on_trusted_pnodes_and_freed_again(people: tuple[Person, ...]) -> None:
+    ann = people[0]
+    ann.does("charter", "new", "--name", "example")
+    ann.does("charter", "propose", FILE, "--trusted-documents", "--output", "2.json")
+    assert re.search("documents +only on trusted PNodes", ann.does("charter", "show", "2.json"))
+    ann.does("charter", "propose", "2.json", "--no-trusted-documents", "--output", "3.json")
+    assert re.search("documents +on any PNode", ann.does("charter", "show", "3.json"))
+
+
 def test_governors_sign_one_after_the_other(people: tuple[Person, ...]) -> None:
     ann, ben, cem = people
     said = ann.does("charter", "new", "--name", "example", "--governor", f"{ben.key},{cem.key}")

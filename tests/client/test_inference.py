@@ -585,3 +585,18 @@ async def test_the_slower_stage_of_a_split_model_makes_progress_after_the_faster
         while answers.replicas.loading[0].progress != 0.2:
             await answers.replicas.changed(1.0)
         assert answers.replicas.moved_at > before
+
+
+async def test_a_request_for_trusted_pnodes_waits_for_one_and_never_fails_over_to_another():
+    stranger = replica("stranger", audited=True)
+    network = Network(stranger, replica("busy", state="loading"))
+    network.answers[m.ReportAnswer] = m.AnswerReported()
+    network.breaks["busy"] = [(2, Unavailable("it is lost"))]
+    async with network.client() as client, client.answers("it") as answers:
+        await answers.model()
+        asyncio.get_running_loop().call_soon(network.tell, stranger, replica("busy", waiting=9))
+        with pytest.raises(Unavailable, match="only untrusted PNodes serve 'it' now"):  # noqa: PT012
+            async for _ in answers.stream(PROMPT, max_tokens=8, trusted_only=True):
+                network.tell(stranger)
+        assert [name for name, _ in network.questions] == ["busy"]
+        assert {piece.peer for piece in await ask(answers)} == {"stranger"}

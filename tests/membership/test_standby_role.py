@@ -11,7 +11,7 @@ from dcnr.membership.identity import peer_of
 from dcnr.runtime.keys import PrivateKey
 from tests.pnode.lab import SESSION
 from tests.pnode.test_authority import acquired
-from tests.transport.community import CHARTER, ORCHESTRATOR, PRODUCER, STRANGER, community
+from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, PRODUCER, STRANGER, community
 
 KEY = PrivateKey(b"s" * 32)
 COMMUNITY = community(replace(CHARTER, standbys=(KEY.key.hex(),)))
@@ -35,6 +35,15 @@ def test_only_a_standby_reads_the_store_and_delivers_a_queue(call):
 def test_a_standby_decides_nothing(call):
     with pytest.raises(Refused):
         COMMUNITY.check_call(caller(KEY), call)
+
+
+def test_the_charter_can_keep_the_texts_of_documents_from_mere_members():
+    member, strict = caller(STRANGER, admitted_by=ORCHESTRATOR), community(replace(CHARTER, trusted_documents=True))
+    COMMUNITY.check_call(member, "ReadDocuments")
+    with pytest.raises(Refused, match="producers, governors and standbys"):
+        strict.check_call(member, "ReadDocuments")
+    for key in (KEY, PRODUCER, GOVERNOR):
+        strict.check_call(caller(key), "ReadDocuments")
 
 
 def test_the_signature_of_a_standby_admits_nobody_and_proves_no_epoch():

@@ -160,7 +160,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test approvals vote",
+        "Community": "name open closed expires end_test approvals vote trusted_documents",
     }
 )
 def propose(
@@ -218,6 +218,9 @@ def propose(
     ] = False,
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
+    trusted_documents: Annotated[
+        bool | None, typer.Option(help="Whether passages of documents are only sent to trusted PNodes. At first: no.")
+    ] = None,
     output: OutputOption = None,
     network: NetworkOption = None,
 ) -> None:
@@ -254,6 +257,7 @@ def propose(
         "test": False if end_test else None,
         "approvals": approvals,
         "vote": vote,
+        "trusted_documents": trusted_documents,
         "standby_hours": standby_hours,
     }
     changes |= {field: value for field, value in given.items() if value is not None}

@@ -131,12 +131,14 @@ class Answers:
         min_tokens: int = 0,
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
+        trusted_only: bool = False,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
         ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
         Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
+        ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``.
@@ -161,7 +163,7 @@ class Answers:
                 cache_salt=cache_salt,
                 constraint=constraint and replace(constraint, tokenizer=model.tokenizer, feature=CONSTRAINTS),
             )
-            completion = _Completion(request=request, tokenizer=model.tokenizer)
+            completion = _Completion(request=request, tokenizer=model.tokenizer, trusted_only=trusted_only)
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
                     yield replace(completion.origin, finish=finish)
@@ -267,13 +269,19 @@ class Answers:
                     f"{self._target!r} has become a model for which these tokens mean another text: ask again"
                 )
             now = loop.time()
-            if 0 < max(map(completion.room, (*self._replicas.ready, *self._replicas.loading)), default=0) < least:
+            known = (*self._replicas.ready, *self._replicas.loading)
+            allowed = [one for one in known if not (one.audited and completion.trusted_only)]
+            if known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
+                raise Unavailable(
+                    f"only untrusted PNodes serve {self._target!r} now, and they must not read this request. Ask again when a "
+                    "trusted one has loaded the model, or ask without documents"
+                )
+            if 0 < max(map(completion.room, allowed), default=0) < least:
                 if not completion.given:
-                    raise too_long(len(request.prompt), self._replicas.context)
+                    raise too_long(len(request.prompt), max(one.context for one in allowed))
                 return None
-            ready = [
-                one for one in self._replicas.ready if one.peer not in self._unsigned and completion.room(one) >= least
-            ]
+            usable = (one for one in allowed if one.state == "ready" and one.peer not in self._unsigned)
+            ready = [one for one in usable if completion.room(one) >= least]
             for name, used, feature in (
                 ("min_tokens", request.min_tokens, MIN_TOKENS),
                 ("structured output or logit_bias", request.constraint, CONSTRAINTS),
@@ -346,6 +354,7 @@ class _Completion:
     request: m.Ask
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
+    trusted_only: bool
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)

@@ -222,7 +222,12 @@ class Community:
 
     def check_call(self, caller: Caller, call: str) -> None:
         """Raises :class:`Refused` if the caller may not make this call."""
-        if call in MEMBER_CALLS:
+        if call == "ReadDocuments" and self.charter.trusted_documents:
+            allowed, missing = (
+                {PRODUCER, GOVERNOR, STANDBY},
+                "is for producers, governors and standbys, says the charter",
+            )
+        elif call in MEMBER_CALLS:
             allowed, missing = {MEMBER}, "is for members of the community"
         elif call in _GOVERNORS:
             allowed, missing = {PRODUCER, GOVERNOR}, "is for producers and governors of the community"

@@ -101,6 +101,8 @@ class Charter:
     """Number of other people who must approve a submitted example."""
     vote: bool = False
     """Whether a release must win a vote to become the current one."""
+    trusted_documents: bool = False
+    """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
     gateway_keys: bool = False
     """Whether gateways need an API key on loopback too. It is set at the founding, and gateways read it from the first version."""
     standbys: tuple[str, ...] = ()
@@ -113,7 +115,7 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        return json_bytes(field_values(self, optional=optional))
+        return json_bytes(field_values(self, optional=(*optional, "trusted_documents")))
 
 
 def id_of(payload: bytes) -> str:
@@ -145,6 +147,7 @@ def read_charter(payload: bytes) -> Charter:
             test=_test(value),
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
             vote="vote" in value and _flag(value, "vote"),
+            trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),
             standby_hours=_number(value, "standby_hours", 1) if "standby_hours" in value else STANDBY_HOURS,

@@ -30,7 +30,8 @@ WIDTH = 15
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    return {"approvals": charter.approvals, "vote": charter.vote, **json.loads(charter.to_bytes())}
+    optional = {"approvals": charter.approvals, "vote": charter.vote, "trusted_documents": charter.trusted_documents}
+    return optional | json.loads(charter.to_bytes())
 
 
 def print_charter(draft: Draft) -> None:
@@ -66,6 +67,7 @@ def _settings(charter: Charter) -> dict[str, str]:
         "gateway keys": "needed on loopback too" if charter.gateway_keys else "not needed on loopback",
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
+        "documents": "only on trusted PNodes" if charter.trusted_documents else "on any PNode",
         "standby limit": f"{charter.standby_hours} h after its last complete copy",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",
         "protocol": f"version {charter.protocol_min} or later",

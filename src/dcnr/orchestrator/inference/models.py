@@ -260,7 +260,7 @@ class ServedModels:
             open=0 if state is None else state.open,
             waiting=0 if state is None else state.waiting,
             latency_s=node.latency_s,
-            audited=not trusts(self._effects, node),
+            audited=not all(trusts(self._effects, self._effects.nodes[host]) for host in replica.hosts),
             features=tuple(name for name in offered[0] if all(name in features for features in offered)),
             context=replica.context,
         )
@@ -269,5 +269,5 @@ class ServedModels:
 def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change a client must hear of at once. Request counts are left out: they change all the time."""
     progress = int(20 * replica.progress)
-    abilities = replica.serving_class, replica.context
+    abilities = replica.serving_class, replica.context, replica.audited
     return replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

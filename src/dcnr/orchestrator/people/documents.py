@@ -59,7 +59,8 @@ class StoredDocuments:
 
     async def list(self, message: m.ListDocuments) -> m.DocumentList:
         state = await self._submissions.log.fresh()
-        listed = m.DocumentList(revision=f"{state.revision:064x}", documents=(), more=False)
+        trusted_only = self._effects.community is not None and self._effects.community.charter.trusted_documents
+        listed = m.DocumentList(revision=f"{state.revision:064x}", documents=(), more=False, trusted_only=trusted_only)
         if message.revision == listed.revision:
             return listed
         later = sorted(
