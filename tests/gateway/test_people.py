@@ -19,6 +19,7 @@ from dcnr.gateway.ports import Prompt
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, Piece, served
+from tests.retrieval.store import Store
 
 ANA, BEN = f"{KEY_PREFIX}ana", f"{KEY_PREFIX}ben"
 KEYED = Access(keys=("operator",), origins=frozenset("*"), public_url="https://chat.example.org")
@@ -34,10 +35,13 @@ class Orchestrator:
     away: bool = False
     standbys: tuple = ()
     asked: list = field(default_factory=list)
+    store: Store = field(default_factory=Store)
 
     async def expect(self, message, kind):
         if self.away:
             raise Unreachable("no orchestrator answers")
+        if isinstance(message, m.ListDocuments | m.ReadDocuments):
+            return await self.store.expect(message, kind)
         if isinstance(message, m.GetStatus):
             return SimpleNamespace(standbys=self.standbys if message.mirrored == "people" else ())
         if isinstance(message, m.PrepareBallot):
@@ -253,7 +257,7 @@ async def test_a_pair_does_not_say_which_answer_is_whose():
             pair = json.loads(
                 (await call("/api/v1/vote/pair", {"question": "Hi", "seed": 1}))[1].removeprefix("data: ")
             )
-            assert pair.keys() == {"receipt", "prompt", "a", "b"}
+            assert pair.keys() == {"receipt", "prompt", "sources", "a", "b"}
             assert pair["a"] == pair["b"] == {"text": "Hello, world!", "cut": False}
             ballot = {"receipt": pair["receipt"], "pick": "a"}
             assert (await call("/api/v1/vote/ballot", ballot, BEN))[0] == 403

@@ -25,7 +25,8 @@ def conversation(turns):
 async def test_the_beginning_moves_in_large_steps_and_never_back():
     model, messages, prompts, omitted = Model(context=800), conversation(300), [], []
     for end in range(2, len(messages), 2):  # This crosses a block of 12,800 characters.
-        kept, prompt = await truncated(model, messages[:end], {}, 600)
+        kept = await truncated(model, messages[:end], {}, 600)
+        prompt = await model.conversation(kept, {})
         assert kept == [SYSTEM, *messages[end - len(kept) + 1 : end]]
         assert kept[1]["role"] == "user"
         assert (280 if len(kept) < end else 0) < len(prompt.tokens) <= 600
@@ -39,7 +40,7 @@ async def test_the_beginning_moves_in_large_steps_and_never_back():
 async def test_the_work_does_not_grow_with_the_conversation():
     model = Model()
     with patch.object(model.tokenizer, "encode_prompts", wraps=model.tokenizer.encode_prompts) as encode:
-        kept, _ = await truncated(model, conversation(5000)[:-1], {}, 192)
+        kept = await truncated(model, conversation(5000)[:-1], {}, 192)
     assert kept[-1]["content"].startswith("9998 ")
     assert sum(len(text) for call in encode.call_args_list for text in call.args[0]) < 33 * model.context
 

@@ -84,7 +84,7 @@ class Conversation:
         for asked, answered in self.history:
             messages += [{"role": "user", "content": asked}, {"role": "assistant", "content": answered}]
         messages.append({"role": "user", "content": question})
-        room = prompt_room(model, self._settings.max_tokens)
-        kept, prompt = await truncated(model, messages, {"enable_thinking": self._settings.think}, room)
+        variables = {"enable_thinking": self._settings.think}
+        kept = await truncated(model, messages, variables, prompt_room(model, self._settings.max_tokens))
         self.forgotten = (len(messages) - len(kept)) // 2
-        return prompt
+        return await model.conversation(kept, variables)

@@ -19,16 +19,19 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.config import Limits
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.messages import read_conversation
+from dcnr.gateway.messages import read_chat_input
+from dcnr.gateway.passages import PASSAGES_MOST, allowed_model, numbered, prompt_with_sources
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.text_stream import TextChunk, interleave
+from dcnr.gateway.truncation import prompt_room
 from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser
 from dcnr.inference.detokenizer import Detokenizer
@@ -37,6 +40,7 @@ from dcnr.people.directory import OWNER
 from dcnr.people.examples import question_sha256
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
+from dcnr.retrieval.index import Source
 
 SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""
@@ -96,6 +100,21 @@ async def answer_pair(
     return answers
 
 
+async def _prompts(
+    models: Sequence[TextModel], messages: list[Any], sources: Sequence[Source], limits: Limits
+) -> tuple[list[Prompt], Sequence[Source]]:
+    """Returns each model's prompt, and the sources that all of them have room for, which are in every prompt."""
+    # People judge the models as the chat page asks them, and as their corrections were trained.
+    asked, prompts = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}}), []
+    for model in models:
+        chat, room = await read_chat_input(asked, model, limits), prompt_room(model, limits.ballot_tokens)
+        prompt, given = await prompt_with_sources(model, chat, sources, room)
+        if len(given) < len(sources):
+            return await _prompts(models, messages, given, limits)
+        prompts.append(prompt)
+    return prompts, sources
+
+
 def routes() -> list[Route]:
     pairs: dict[str, dict[str, m.CastBallot]] = {}
     """Each person's newest ballots by receipt, complete except for key and pick."""
@@ -127,9 +146,14 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
-        # People judge the models as the chat page asks them, and as their corrections were trained.
-        asked = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}})
-        prompts = [await read_conversation(asked, model, gateway.limits) for model in models]
+        library = people_of(request).library
+        if prepared.prompt:
+            known = await library.passages(prepared.passages)
+            found = [known[id] for id in prepared.passages if id in known]
+        else:
+            found = await library.search(messages, PASSAGES_MOST)
+        models = [allowed_model(model, library) if found else model for model in models]
+        prompts, sources = await _prompts(models, messages, found, gateway.limits)
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)
@@ -148,7 +172,7 @@ def routes() -> list[Route]:
             side: {"text": one.text.strip(), "cut": one.finish == "length"}
             for side, one in zip(SIDES, ordered, strict=True)
         }
-        return {"receipt": receipt, "prompt": messages, **shown}
+        return {"receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:
         """Yields keepalives at a fixed rate, and then the pair."""

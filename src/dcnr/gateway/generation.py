@@ -11,15 +11,23 @@ from starlette.requests import Request
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.messages import read_conversation
+from dcnr.gateway.messages import read_chat_input
 from dcnr.gateway.monitoring import Metrics
+from dcnr.gateway.passages import (
+    DOCUMENTS_SUFFIX,
+    PASSAGES_MOST,
+    allowed_model,
+    numbered,
+    prompt_with_sources,
+    reserved_tokens,
+)
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import Prompt, TextModel, TextModels
 from dcnr.gateway.reasoning import reasoning_after
 from dcnr.gateway.structured import Structure, compiled, read_logit_bias, read_structure
 from dcnr.gateway.text_stream import CompletionParams
 from dcnr.gateway.tools import Tool
-from dcnr.gateway.truncation import prompt_room
+from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.detokenizer import begins_text
@@ -71,7 +79,8 @@ async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields,
     fields = Fields.of(await request.body())
     refuse_unsupported(fields, chat=chat)
     gateway = gateway_of(request)
-    return fields, await gateway.network.model(gateway.model_name(fields))
+    name = gateway.model_name(fields)
+    return fields, await gateway.network.model(name.removesuffix(DOCUMENTS_SUFFIX) if chat else name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,17 +110,36 @@ async def read_chat(
     """Parses a request with a conversation in its field ``name``, for chat completions and the Responses API alike."""
     if fields.flag("echo"):
         raise fields.refused("echo", "only /v1/completions supports it")
-    limits, truncates = gateway.limits, fields.choice("truncation", ("disabled", "auto")) == "auto"
-    room = prompt_room(model, _read_length(fields, limits.default_max_tokens, limits))
-    prompt = await read_conversation(
-        fields, model, limits, name, any_length=truncates, room=room if truncates else None
-    )
+    model, prompt, about = await _read_prompt(gateway, fields, model, name)
     reasoning = reasoning_after(model, prompt)
     structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
     generation = await read_generation(
         gateway, fields, model, [prompt.tokens], structure, name=name, max_tokens=None, chat=prompt, logprobs=logprobs
     )
-    return replace(generation, about_prompt={"omitted_messages": prompt.omitted} if truncates else {})
+    return replace(generation, about_prompt=about)
+
+
+async def _read_prompt(
+    gateway: Gateway, fields: Fields, model: TextModel, name: str
+) -> tuple[TextModel, Prompt, dict[str, Any]]:
+    """Returns the model that may be asked, the prompt with passages and without old turns as requested, and what the response says of that."""
+    limits, truncates = gateway.limits, fields.choice("truncation", ("disabled", "auto")) == "auto"
+    chat, about = await read_chat_input(fields, model, limits, name, any_length=truncates), dict[str, Any]()
+    searches, sources = fields.flag("search_documents", fields.text("model").endswith(DOCUMENTS_SUFFIX)), []
+    reserved = 0
+    if searches and gateway.people is not None:
+        library = gateway.people.library
+        sources = await library.search(chat.messages, PASSAGES_MOST)
+        model = allowed_model(model, library)
+        reserved = await reserved_tokens(model, sources) if library.count else 0
+    room = prompt_room(model, _read_length(fields, limits.default_max_tokens, limits))
+    if truncates:
+        kept = await truncated(model, chat.messages, chat.variables, room - reserved)
+        about["omitted_messages"], chat = len(chat.messages) - len(kept), replace(chat, messages=kept)
+    prompt, given = await prompt_with_sources(model, chat, sources, room)
+    if searches:
+        about["sources"] = numbered(given)
+    return model, prompt, about
 
 
 async def read_generation(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.config import Limits
@@ -11,7 +12,6 @@ from dcnr.gateway.errors import check_length, fewest_tokens
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import Prompt, TextModel
 from dcnr.gateway.tools import read_call, template_tools
-from dcnr.gateway.truncation import truncated
 from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch
 from dcnr.inference.chat.tools import reads_tools, shows_calls
@@ -26,17 +26,33 @@ _CALLS = ("function_call", "custom_tool_call")
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
 
 
-async def read_conversation(
-    fields: Fields,
-    model: TextModel,
-    limits: Limits,
-    name: str = "messages",
-    *,
-    any_length: bool = False,
-    room: int | None = None,
-) -> Prompt:
-    """The prompt of a request whose conversation is in the field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit
-    into the context. Raises :class:`~dcnr.errors.UsageError`."""
+@dataclass(frozen=True, slots=True)
+class ChatInput:
+    """A parsed conversation, with the further variables of the chat template and the tokens that go before its text."""
+
+    messages: Sequence[Mapping[str, Any]]
+    variables: Mapping[str, Any]
+    prefix: tuple[int, ...]
+
+    async def prompt(self, model: TextModel) -> Prompt:
+        prompt, continued = (
+            await model.conversation(self.messages, self.variables),
+            self.variables["continue_final_message"],
+        )
+        thinking = self.variables.get("enable_thinking") is not False or not has_thinking_switch(model.chat_template)
+        return replace(prompt, tokens=self.prefix + prompt.tokens, continued=bool(continued), thinking=thinking)
+
+
+async def read_conversation(fields: Fields, model: TextModel, limits: Limits, *, any_length: bool = False) -> Prompt:
+    """The prompt of a request's ``messages`` as they are."""
+    return await (await read_chat_input(fields, model, limits, any_length=any_length)).prompt(model)
+
+
+async def read_chat_input(
+    fields: Fields, model: TextModel, limits: Limits, name: str = "messages", *, any_length: bool = False
+) -> ChatInput:
+    """Parses the conversation in a request's field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit into the context.
+    Raises :class:`~dcnr.errors.UsageError`."""
     given = fields.get(name)
     if name == "input" and isinstance(given, str):
         messages: list[Message] = [{"role": "user", "content": fields.text(name)}]
@@ -60,17 +76,9 @@ async def read_conversation(
         check_length(
             name, fewest_tokens(model, sum(map(len, texts)) + len(str(variables.get("tools", "")))), model.context
         )
-    messages = joined_system_messages(messages)
-    if room is None:
-        prompt = await model.conversation(messages, variables)
-    else:
-        kept, prompt = await truncated(model, messages, variables, room)
-        prompt = replace(prompt, omitted=len(messages) - len(kept))
     # Without a template, the prompt has these tokens already.
     prefix = model.tokenizer.prefix if fields.flag("add_special_tokens") and model.chat_template else ()
-    thinking = variables.get("enable_thinking") is not False or not has_thinking_switch(model.chat_template)
-    continued = bool(variables["continue_final_message"])
-    return replace(prompt, tokens=prefix + prompt.tokens, continued=continued, thinking=thinking)
+    return ChatInput(joined_system_messages(messages), variables, prefix)
 
 
 def _read_variables(fields: Fields, template: str) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from starlette.requests import Request
@@ -9,23 +10,28 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from dcnr.gateway.generation import gateway_of
+from dcnr.gateway.passages import DOCUMENTS_SUFFIX
 from dcnr.gateway.ports import Listed
 
 
 async def _list(request: Request) -> Response:
     gateway = gateway_of(request)
     models = sorted(await gateway.network.models(), key=lambda model: model.name != gateway.default_model)
+    if gateway.people is not None:
+        await gateway.people.library.refresh()
+        if gateway.people.library.count:
+            models += [replace(model, name=model.name + DOCUMENTS_SUFFIX) for model in models]
     return JSONResponse({"object": "list", "data": [_entry(model) for model in models]})
 
 
 async def _retrieve(request: Request) -> Response:
-    name = request.path_params["name"]
+    name = request.path_params["name"].removesuffix(DOCUMENTS_SUFFIX)
     network = gateway_of(request).network
     known = {model.name: model for model in await network.models()}
     if name not in known:
         model = await network.model(name)  # It may be the prefix of an id.
         known[name] = Listed(name=name, created_unix_s=0.0, context=model.context)
-    return JSONResponse(_entry(known[name]))
+    return JSONResponse(_entry(known[name]) | {"id": request.path_params["name"]})
 
 
 def _entry(model: Listed) -> dict[str, Any]:

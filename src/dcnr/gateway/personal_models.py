@@ -78,6 +78,9 @@ class _QueuedModel:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.model, name)
 
+    def on_trusted_pnodes(self) -> _QueuedModel:
+        return _QueuedModel(self.model.on_trusted_pnodes(), self.people, self.caller)
+
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         people, caller = self.people, self.caller
         biased = (constraint := settings.get("constraint")) and constraint.logit_bias

@@ -40,8 +40,6 @@ class Prompt:
     """Whether the completion continues the last message instead of beginning a new one."""
     thinking: bool = True
     """False if the request has turned thinking off with the chat template's switch."""
-    omitted: int = 0
-    """Number of messages after the system prompt that were left out to fit the context."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +94,10 @@ class TextModel(Protocol):
 
     @property
     def serving(self) -> ServingState: ...
+
+    def on_trusted_pnodes(self) -> TextModel:
+        """The same model, whose requests never reach an untrusted PNode. Raises :class:`~dcnr.errors.Refused` if it cannot ensure that."""
+        ...
 
     async def call_format(self) -> CallFormat | None:
         """The format in which the model calls tools; ``None`` = its chat template has no tools, or an unsupported format."""

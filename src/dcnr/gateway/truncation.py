@@ -15,7 +15,7 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.gateway.errors import MESSAGE_TOO_LONG, fewest_tokens
-from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.gateway.ports import TextModel
 
 _BLOCK_CHARACTERS = 16
 """Characters of a block, per token of the context. A step begins with each block, so only the last two blocks are tokenized."""
@@ -28,8 +28,8 @@ def prompt_room(model: TextModel, max_tokens: int) -> int:
 
 async def truncated(
     model: TextModel, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any], room: int
-) -> tuple[list[Mapping[str, Any]], Prompt]:
-    """Returns the system prompt and the newest turns that fit into ``room`` tokens, and their prompt. The last turn always stays.
+) -> list[Mapping[str, Any]]:
+    """Returns the system prompt and the newest turns that fit into ``room`` tokens. The last turn always stays.
 
     Raises :class:`UsageError` if that turn does not fit into the context.
     """
@@ -42,7 +42,7 @@ async def truncated(
             kept = [*head, *messages[starts[first] :]]
             prompt = await model.conversation(kept, variables)
             if len(prompt.tokens) <= (room if first < len(turns) - 1 else model.context - 1):
-                return kept, prompt
+                return kept
     raise UsageError(
         f"{MESSAGE_TOO_LONG} for this model, which reads at most {model.context:,} tokens (words or parts of words) at once, with "
         "its instructions. Shorten the message, or send it in parts"

@@ -7,7 +7,7 @@ import logging
 import secrets
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
@@ -15,7 +15,7 @@ from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, analysed, expected_context
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
-from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName, Unreachable
+from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.conversation import template_inputs
@@ -41,12 +41,13 @@ class CachedGenerator:
 
     answers: Answers
     model: Model
+    trusted_only: bool = False
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        async with aclosing(self.answers.stream(prompt, **settings)) as chunks:
+        async with aclosing(self.answers.stream(prompt, **settings, trusted_only=self.trusted_only)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
@@ -134,6 +135,17 @@ class TextModel(ChatFormat):
     def advice(self) -> str:
         """A warning for the user if this release's chat prompts may be wrong and importing it again would correct them; else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
+
+    def on_trusted_pnodes(self) -> TextModel:
+        if isinstance(self.generator, UncachedGenerator):
+            raise Refused(
+                "the charter keeps documents on trusted PNodes, which a model without a KV cache cannot ensure"
+            )
+        replicas = self.generator.answers.replicas
+        contexts = (one.context for one in (*replicas.ready, *replicas.loading) if not one.audited)
+        return replace(
+            self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
+        )
 
     async def call_format(self) -> CallFormat | None:
         return await self.templates.call_format(self.chat_template, self.named)

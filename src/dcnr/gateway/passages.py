@@ -1,0 +1,58 @@
+"""Puts passages of the community's documents into a conversation, as many as the context has room for.
+
+They go into the last user message, so all earlier turns are the same as in the next request, and stay in the prefix cache.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from dcnr.gateway.messages import ChatInput
+from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.people.documents import with_passages
+from dcnr.retrieval.index import Source
+from dcnr.retrieval.library import Library
+
+DOCUMENTS_SUFFIX = "+documents"
+"""The end of a model name that asks for passages, for programs that cannot add a field to their requests."""
+PASSAGES_MOST = 3
+_RESERVED_TOKENS = 1200
+"""Room for three passages that a truncated conversation leaves, if that is at most a third of the context."""
+
+
+def allowed_model(model: TextModel, library: Library) -> TextModel:
+    """The model on those PNodes that may read documents. Call it after a search, which learns what the charter says."""
+    return model.on_trusted_pnodes() if library.trusted_only and library.count else model
+
+
+async def reserved_tokens(model: TextModel, sources: Sequence[Source]) -> int:
+    """The room that a truncated conversation leaves for passages. Unless the best one is unusually long, it does not depend on them, so the
+    conversation's beginning stays the same."""
+    best = await model.tokenizer.tokenize(_quoted("", sources[:1]), begins=False)
+    return max(min(model.context // 3, _RESERVED_TOKENS), len(best))
+
+
+async def prompt_with_sources(
+    model: TextModel, chat: ChatInput, sources: Sequence[Source], room: int
+) -> tuple[Prompt, Sequence[Source]]:
+    """Returns the prompt with as many of the first sources as fit into ``room`` tokens, and those sources. The first one may also take
+    half of what that leaves for the answer."""
+    for at in [at for at, message in enumerate(chat.messages) if message["role"] == "user"][-1:]:
+        messages, question = list(chat.messages), chat.messages[at]
+        for count in range(len(sources), 0, -1):
+            messages[at] = {**question, "content": _quoted(question["content"], sources[:count])}
+            prompt = await replace(chat, messages=messages).prompt(model)
+            if len(prompt.tokens) <= (room if count > 1 else (room + model.context) // 2):
+                return prompt, sources[:count]
+    return await chat.prompt(model), []
+
+
+def numbered(sources: Sequence[Source]) -> list[dict[str, Any]]:
+    """The JSON of sources, with the numbers by which an answer cites them."""
+    return [source.to_json() | {"number": number} for number, source in enumerate(sources, 1)]
+
+
+def _quoted(question: str, sources: Sequence[Source]) -> str:
+    return with_passages(question, {number: source.passage for number, source in enumerate(sources, 1)})

@@ -1,0 +1,162 @@
+"""Answers and ballots with passages of the community's documents."""
+
+import json
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from unittest.mock import patch
+
+import aiohttp
+import openai
+import pytest
+
+from dcnr.people.documents import Passage, with_passages
+from dcnr.protocol import messages as m
+from tests.gateway.serving import Model, Network, served
+from tests.gateway.test_people import ANA, KEYED, Orchestrator
+from tests.retrieval.store import CLUB, Store
+
+QUESTION = "When does the swimming pool open?"
+POOLS = [f"The swimming pool in {town} opens at 7. " + "It is warm. " * 15 for town in ("Aue", "Bonn", "Celle", "Diez")]
+
+
+@dataclass
+class WithDocuments(Orchestrator):
+    held_out: tuple = ()
+    """Ids of the passages of the held-out example."""
+
+    async def expect(self, message, kind):
+        reply = await super().expect(message, kind)
+        if isinstance(message, m.PrepareBallot) and not message.question:
+            return replace(reply, prompt=json.dumps(user(QUESTION)).encode(), passages=self.held_out)
+        return reply
+
+
+@asynccontextmanager
+async def member(model, store=None, **more):
+    """The official client, with a personal key."""
+    async with (
+        served(model, KEYED, calls=WithDocuments(store=store or Store(**CLUB), **more)) as url,
+        openai.AsyncOpenAI(base_url=f"{url}/v1", api_key=ANA, max_retries=0) as client,
+    ):
+        yield client
+
+
+def user(text):
+    return [{"role": "user", "content": text}]
+
+
+async def ask(client, messages, **fields):
+    return await client.chat.completions.create(model="current+documents", messages=messages, extra_body=fields)
+
+
+def read(model):
+    return [bytes(one["prompt"]).decode() for one in model.asked]
+
+
+def shown(sources):
+    """The user message for exactly these sources."""
+    return with_passages(QUESTION, {one["number"]: Passage(title=one["title"], text=one["text"]) for one in sources})
+
+
+async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_response():
+    model, opted = Model(context=1000), {"model": "current", "extra_body": {"search_documents": True}}
+    async with member(model) as client:
+        whole = await ask(client, user(QUESTION))
+        stream = await client.chat.completions.create(messages=user(QUESTION), stream=True, **opted)
+        first, *rest = [chunk async for chunk in stream]
+        response = await client.responses.create(model="current+documents", input=QUESTION)
+        created, *_, done = [one async for one in await client.responses.create(input=QUESTION, stream=True, **opted)]
+        nothing = await ask(client, user("Who invented quantum gravity?"))
+        plain = await client.chat.completions.create(model="current", messages=user(QUESTION))
+        with pytest.raises(openai.BadRequestError, match="search_documents"):
+            await client.post("/completions", body={"prompt": QUESTION, "search_documents": True}, cast_to=object)
+    assert [whole.sources[0][name] for name in ("number", "name", "text")] == [1, "pool", CLUB["pool"]]
+    assert [one.sources for one in (first, response, created.response, done.response)] == [whole.sources] * 4
+    assert (whole.model, whole.choices[0].message.content) == ("current+documents", response.output_text)
+    assert nothing.sources == []
+    assert not any(hasattr(one, "sources") for one in (*rest, plain))
+    asked = [*[shown(whole.sources)] * 4, "Who invented quantum gravity?", QUESTION]
+    assert read(model) == [f"user: {text}\n" for text in asked]
+
+
+async def test_the_names_are_listed_last_and_only_while_there_are_documents():
+    async with member(Model(), store := Store(**CLUB)) as client:
+        assert [one.id async for one in client.models.list()] == ["current", "current+documents"]
+        assert (await client.models.retrieve("current+documents")).id == "current+documents"
+        with pytest.raises(openai.NotFoundError):
+            await client.responses.create(model="owner/small+documents", input=QUESTION)
+        store.documents.clear()
+        assert [one.id async for one in client.models.list()] == ["current"]
+
+
+async def test_a_small_context_gets_fewer_passages():
+    model, counts = Model(), []
+    async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
+        for model.context in (4000, 800, 600, 300, 200):
+            sources = (await ask(client, user(QUESTION))).sources
+            assert read(model)[-1] == f"user: {shown(sources)}\n"
+            assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
+            counts.append(len(sources))
+    assert counts == [3, 2, 1, 1, 0]
+
+
+async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversation_alone():
+    model, store, messages, replies = Model(context=1600), Store(**CLUB), [], []
+    store.add("tennis", "The tennis court is behind the church. " + "It has red sand. " * 15)
+    questions = [QUESTION, "Who invented quantum gravity?", "Where is the tennis court?", "Who is the treasurer?"]
+    async with member(model, store) as client:
+        for question in questions * 8:
+            replies.append(await ask(client, messages + user(question), truncation="auto"))
+            messages += [*user(question), {"role": "assistant", "content": "Hello, world!"}]
+    omitted = [one.omitted_messages for one in replies]
+    assert all(one.sources for one in replies[::2])
+    assert not all(one.sources for one in replies)
+    assert omitted == sorted(omitted)
+    assert 2 < len(set(omitted)) < 8
+    for (earlier, later), (before, after) in zip(pairwise(read(model)), pairwise(omitted), strict=True):
+        assert before != after or later.startswith(earlier.rpartition("user: ")[0])
+
+
+async def pair(client, **body):
+    async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {ANA}"}) as session:
+        response = await session.post(str(client.base_url.join("/api/v1/vote/pair")), json=body)
+        return json.loads((await response.text()).removeprefix("data: "))
+
+
+@pytest.mark.parametrize("contexts", [(4000, 600), (600, 4000)])
+async def test_both_answers_of_a_ballot_get_the_passages_that_fit_the_smaller_context(contexts):
+    models = {name: Model(context=size) for name, size in zip(("current", "owner/small"), contexts, strict=True)}
+
+    async def model(_, name):
+        return models[name]
+
+    with patch.object(Network, "model", model):
+        async with member(Model(), Store(**dict(zip("abcd", POOLS, strict=True)))) as client:
+            drawn = await pair(client, question=QUESTION)
+    assert (len(drawn["sources"]), drawn["prompt"]) == (1, user(QUESTION))
+    assert [read(one) for one in models.values()] == [[f"user: {shown(drawn['sources'])}\n"]] * 2
+
+
+@pytest.mark.parametrize("texts", [[CLUB["board"], "It was removed.", CLUB["library"]], []])
+async def test_a_held_out_example_gets_its_own_passages_and_no_others(texts):
+    model = Model(context=1000)
+    async with member(model, held_out=tuple(Passage(title="", text=text).id for text in texts)) as client:
+        sources = (await pair(client, held_out=True))["sources"]
+    assert [one["text"] for one in sources] == texts[::2]
+    assert read(model) == [f"user: {shown(sources)}\n"] * 2
+
+
+async def test_the_charter_keeps_answers_and_ballots_with_documents_on_trusted_pnodes():
+    anywhere, trusted, store = Model(context=1000), Model(context=1000), Store(**CLUB)
+    anywhere.on_trusted_pnodes = lambda: trusted
+    async with member(anywhere, store) as client:
+        await ask(client, user(QUESTION))
+        store.trusted_only = True
+        await ask(client, user(QUESTION))
+        await ask(client, user("Who invented quantum gravity?"))  # Earlier answers could quote documents.
+        await pair(client, question=QUESTION)
+        await client.chat.completions.create(model="current", messages=user(QUESTION))
+    assert [CLUB["pool"] in one for one in read(anywhere)] == [True, False]
+    assert [CLUB["pool"] in one for one in read(trusted)] == [True, False, True, True]
+    assert trusted.asked[0]["cache_salt"] == anywhere.asked[0]["cache_salt"]  # It is still the person's own model.
