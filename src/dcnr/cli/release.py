@@ -167,7 +167,9 @@ def promote(
 
 
 def rollback(
-    model: Annotated[str, typer.Argument(help="The name of a model.")],
+    model: Annotated[
+        str, typer.Argument(help="The name of a model, or current, which also returns to another base model.")
+    ],
     force: Annotated[
         bool,
         typer.Option("--force", help="If there is no release to return to, leave the model without a current one."),

@@ -89,6 +89,8 @@ class RollBackModel(Message):
     """Id of the release that is expected to be current. If another one is, nothing changes."""
     force: bool = False
     """Whether to leave the model without a current release and answer with an empty list, instead of refusing. Older orchestrators do."""
+    across_models: bool = False
+    """Whether to return to the release that was the network's current one before, even if it is of another model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -325,6 +325,8 @@ class Releases:
         self.deleted: set[str] = set()
         self.once_current: set[str] = set()
         """Ids of the releases that have been promoted at any time."""
+        self._history: list[str] = []
+        """The release of each promotion, the newest last."""
         self.pinned: set[str] = set()
         """Ids of the releases that older versions refuse to delete."""
         self._bases: dict[str, str] = {}
@@ -338,6 +340,12 @@ class Releases:
     def current(self) -> str:
         """The id of the release that was promoted last; '' = none was."""
         return next((releases[-1] for releases in reversed(self.promoted.values())), "")
+
+    @property
+    def previous(self) -> str:
+        """The id of the release that was current before :attr:`current`, whatever its model; '' = none is left."""
+        earlier = {id for releases in self.promoted.values() for id in releases} - {self.current}
+        return next((id for id in reversed(self._history) if id in earlier), "")
 
     def take(self, data: bytes) -> None:
         """Applies the next log entry. One that no longer applies is ignored, because two orchestrators may have written concurrently."""
@@ -361,6 +369,7 @@ class Releases:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]
                     self.once_current.add(release)
+                    self._history.append(release)
                 case "rollback" if self.promoted.get(model, [""])[-1] == release:
                     if rest := self.promoted.pop(model)[:-1]:
                         self.promoted[model] = rest

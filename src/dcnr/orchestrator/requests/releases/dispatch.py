@@ -57,8 +57,8 @@ class ReleaseRequests:
                 return await self._creation.create(request, description)
             case m.PromoteSession(release=name):
                 return await self._promotion.promote(self._releases.find(name))
-            case m.RollBackModel(model=model, release=id, force=force):
-                return await self._promotion.roll_back(model, id, force=force)
+            case m.RollBackModel():
+                return await self._promotion.roll_back(message)
             case m.DeleteRelease(release=id):
                 return await self._deletion.delete(id)
             case _:

@@ -49,19 +49,29 @@ class Promotion:
         self._effects.emit("release_promoted", None, with_model_name(promoted, self._releases.model_of(release.id)))
         return self._releases.final_progress(release)
 
-    async def roll_back(self, model: str, id: str, *, force: bool) -> m.ReleaseList:
-        """Rolls ``model`` back from release ``id``, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
+    async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList:
+        """Rolls a model back from a release, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
         await self._rule.fresh()
-        promoted = self._state.promoted
+        votes = await self._rule.votes.fresh()
+        model, id, force, promoted = message.model, message.release, message.force, self._state.promoted
+        current = self._state.current
+        # A vote is about `current`, whatever the models: its winner returns to what it replaced, and stays if another model is rolled back.
+        voted = votes.about(current) is not None
+        returning = self._state.previous if current == id and (voted or message.across_models) else ""
+        target = returning or (current if voted and current != id else "")
         while promoted.get(model, [""])[-1] == id:
-            if promoted[model] == [id] and not await self._promote_base(model, id, force=force):
+            if promoted[model] == [id] and not returning and not await self._promote_base(model, id, force=force):
                 continue
             if await self._releases.append("rollback", model=model, release=id):
                 name = self._releases.described[id].name if id in self._releases.described else ""
                 withdrawn = {"release": id, "release_name": name, "model": model}
                 self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._releases.model_of(id)))
+        while self._state.current != target and (release := self._releases.readable.get(target)):
+            await self._releases.append("promote", release=target, model=release.network_name)
         base = self._trained_from(id)
         now = promoted.get(model) or ([base.id] if base is not None and self._releases.entry(base.id).promoted else [])
+        if returning or message.across_models or not (now or force):  # The last is a repeated request.
+            now = [self._state.current]
         return m.ReleaseList(
             releases=tuple(self._releases.entry(one) for one in now[-1:] if one in self._releases.readable)
         )

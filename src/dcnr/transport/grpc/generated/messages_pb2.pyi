@@ -1710,14 +1710,16 @@ class ReleaseProgress(_message.Message):
     def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ...) -> None: ...
 
 class RollBackModel(_message.Message):
-    __slots__ = ("model", "release", "force")
+    __slots__ = ("model", "release", "force", "across_models")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    ACROSS_MODELS_FIELD_NUMBER: _ClassVar[int]
     model: str
     release: str
     force: bool
-    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: bool = ...) -> None: ...
+    across_models: bool
+    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: bool = ..., across_models: bool = ...) -> None: ...
 
 class DeleteRelease(_message.Message):
     __slots__ = ("release",)
