@@ -31,7 +31,7 @@ def evaluate(
         str,
         typer.Option(
             metavar="PATH|URI|HANDLE",
-            help="Files with chat examples or plain text, or a dataset, of which the held-out examples are used.",
+            help="Files with chat examples or plain text, or a dataset or community, of which the held-out examples are used.",
         ),
     ],
     column: Annotated[

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -29,6 +30,7 @@ from dcnr.cli.parsing import make_lora, make_optimizer, parse_columns, read_mode
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.cli.vote import open_after_training
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
@@ -79,7 +81,7 @@ def refuse_idle(options: TrainOptions) -> None:
 @headings(
     {
         DATA: "data column classes skip_unreadable data_from",
-        FINE_TUNING: "lora lora_rank lora_alpha lora_targets base_precision",
+        FINE_TUNING: "lora lora_rank lora_alpha lora_targets base_precision vote",
         LENGTH: "",
         OPTIMIZER: "lr schedule warmup min_lr optimizer weight_decay betas eps momentum",
         MODEL: "",
@@ -161,6 +163,12 @@ def train(
     log_dir: LogDirOption = None,
     yes: YesOption = False,
     detach: Annotated[bool, typer.Option("--detach", help="Print the session's id and leave it running.")] = False,
+    vote: Annotated[
+        bool,
+        typer.Option(
+            "--vote", help="With --data community: afterwards, compare the result with `current`, and open the vote."
+        ),
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
     **options: Any,
@@ -171,6 +179,7 @@ def train(
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.model.node_type import PRECISIONS
+    from dcnr.people.submissions import DATASET
     from dcnr.planning.remarks import idle_remark, mixed_remark
     from dcnr.roles.client import check_reading
     from dcnr.roles.model_sources import is_published
@@ -186,6 +195,9 @@ def train(
             "--log-dir cannot be combined with --detach, because the command that follows a session writes the log. "
             "Run `dcnr session follow ID --log-dir DIR` later: it writes all steps"
         )
+    if vote and (detach or data != DATASET or is_files(data)):
+        reason = "cannot be combined with --detach" if detach else f"needs --data {DATASET}, and no file of that name"
+        raise UsageError(f"--vote {reason}. Train without --vote, and then run `dcnr vote open SESSION`")
     columns = parse_columns(column or ())
     if steps is not None and options["epochs"] is not None:
         raise UsageError("give --steps N or --epochs N, not both")
@@ -213,6 +225,8 @@ def train(
 
         prepare(log_dir)
     with open_client(network, data_from, "" if from_files else data) as net:
+        if vote:
+            net.check_vote()
         if isinstance(written, str):
             if undecided:
                 known = net.named_release(options["init_from"] or written)
@@ -239,7 +253,10 @@ def train(
             print_json({"session": run.id})
         else:
             say(f"session {run.id}" if not detach else run.id)
-        if not detach and follow_or_detach(run, steps or run.info().steps, network, json, log_dir, net.nodes):
+        follow = partial(follow_or_detach, run, steps or info.steps, network, json, log_dir, net.nodes)
+        if vote:
+            open_after_training(net, run, follow, network, json)
+        elif not detach and follow():
             if not json:
                 show_learned(net, run, network)
             tell_mirrored(net, "work")

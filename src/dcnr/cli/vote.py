@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -11,8 +12,12 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.errors import Refused
 from dcnr.people.votes import QUOTA
 from dcnr.platform.shell import quote
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client, Run
 
 app = typer.Typer(help="Hold a blind vote on whether a candidate replaces the model.", no_args_is_help=True)
 
@@ -57,6 +62,32 @@ def close(network: NetworkOption = None, json: JsonOption = False) -> None:
     """End the open vote. Its candidate has then not won, and gets no second vote."""
     with open_client(network) as net:
         _print(net.close_vote(), json)
+
+
+def open_after_training(net: Client, run: Run, follow: Callable[[], bool], network: str | None, json: bool) -> None:
+    """Follows a session, compares its result with ``current``, and opens the vote. If it ends before that, it names the commands that are
+    left. ``follow`` shows the session, and returns False if the user has detached."""
+    from dcnr.cli.show.evaluation import compare_with_current, free_release_name
+
+    session, where = run.id[:12], f" --network {quote(network)}" if network else ""
+    name = free_release_name(net, run.info().name or session)
+    left = [f"eval current {session} --data community", f"vote open {session} --name {quote(name)}"]
+    try:
+        if not follow():
+            return
+        if (info := run.info()).state != "finished":
+            raise Refused(f"session {session} is {info.state} at step {info.step:,} of {info.steps:,}")
+        compare_with_current(net, run, json)
+        del left[0]
+        with progress_bar() as progress:
+            _print(net.open_vote(session, name=name, on_progress=progress), json)
+        left.clear()
+    finally:
+        if left:
+            warn("the vote was not opened. Once the session has finished, go on with:")
+        for command in left:
+            warn(f"  dcnr {command}{where}")
+    tell_mirrored(net, "people")
 
 
 def _print(tally: dict[str, Any], json: bool) -> None:

@@ -342,6 +342,7 @@ class Client(Blocking[AsyncClient]):
     people = waits(AsyncClient.people)
     remove_person = waits(AsyncClient.remove_person)
     tie_invite = waits(AsyncClient.tie_invite)
+    check_vote = waits(AsyncClient.check_vote)
     open_vote = waits(AsyncClient.open_vote)
     close_vote = waits(AsyncClient.close_vote)
     tally = waits(AsyncClient.tally)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
+from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress
 from dcnr.errors import DCNRError, InvalidData, UnknownName
@@ -45,8 +47,8 @@ class Snapshot:
 
 
 async def means_community(client: PeopleRequests, data: str) -> bool:
-    """Whether ``data``, which is no file, names the approved examples. A stored dataset of that name takes precedence."""
-    if data == DATASET:
+    """Whether ``data`` names the approved examples. A file or a stored dataset of that name takes precedence."""
+    if data == DATASET and not is_files(data):
         try:
             await client.dataset(data)
         except UnknownName:
@@ -86,3 +88,20 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
         newly_held_out=tuple(one.submission for one, _ in sides[1] if not one.split),
         new_questions=tuple(new_questions),
     )
+
+
+async def held_out_examples(client: PeopleRequests) -> ChatSplits:
+    """Downloads the approved examples that a frozen dataset holds out, for an evaluation. Only the last answer of each counts, because
+    chat templates differ in how many examples they make of several. Raises :class:`InvalidData` if there is none."""
+    pages = client.approved_examples()
+    held = [one async for page in pages for one in page.examples if one.split == "validation"]
+    parsed = {f"submission {one.number}": RatedExample.from_bytes(one.text) for one in held}
+    examples = {name: _last_answer_only(example) for name, example in parsed.items() if example.chosen}
+    if not examples:
+        raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")
+    return ChatSplits(name=DATASET, train=examples, validation={})
+
+
+def _last_answer_only(example: RatedExample) -> list[Mapping[str, Any]]:
+    """Returns an example's conversation without a loss on its earlier answers."""
+    return [*({**one, "masked": True} for one in example.prompt), example.messages[-1]]

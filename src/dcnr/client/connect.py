@@ -332,6 +332,8 @@ class AsyncClient(PeopleRequests):
         """
         from dcnr.client.evaluation.evaluate import evaluate
 
+        if isinstance(data := options.data, str) and await community_data.means_community(self, data):
+            options = replace(options, data=await community_data.held_out_examples(self))
         return await evaluate(self, self._toolkit, options)
 
     # --- forward --------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,7 +15,7 @@ from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.release import check_release_name
+from dcnr.session.release import CURRENT, check_release_name
 
 _KEY_BYTES = 24
 
@@ -61,6 +62,12 @@ class PeopleRequests(DocumentRequests):
         while page.examples:
             request = m.ListApproved(after=page.examples[-1].number, position=page.position)
             yield (page := await self.expect(request, m.ApprovedList))
+
+    async def check_vote(self, *, ballots: int = QUOTA) -> None:
+        """Raise what :meth:`open_vote` would now raise for any candidate, before one is trained."""
+        await self.release(CURRENT)
+        with suppress(UnknownName):  # An older orchestrator takes '' for a name, and only checks later.
+            await self.document(m.OpenVote(candidate="", quota=ballots))
 
     async def open_vote(
         self, candidate: str, *, name: str = "", ballots: int = QUOTA, on_progress: Progress | None = None

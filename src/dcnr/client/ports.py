@@ -25,8 +25,8 @@ class ChatSplits:
     """Conversations whose split is decided already: the messages of each, by the name under which errors refer to it."""
 
     name: str
-    train: Mapping[str, Sequence[Mapping[str, str]]]
-    validation: Mapping[str, Sequence[Mapping[str, str]]]
+    train: Mapping[str, Sequence[Mapping[str, Any]]]
+    validation: Mapping[str, Sequence[Mapping[str, Any]]]
 
 
 DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any] | Sequence[Mapping[str, Any]] | ChatSplits
@@ -173,7 +173,7 @@ class Prepared(Protocol):
 
     @property
     def left_out(self) -> Sequence[str]:
-        """Columns of a table that are left out because they contain text."""
+        """Columns of a table that are left out because they contain text; for :class:`ChatSplits`, conversations that the model cannot read."""
         ...
 
 

@@ -36,7 +36,7 @@ class PreparedDataset:
     with_columns: Callable[[Mapping[str, Column]], PreparedDataset] | None = None
     """For tables: rebuilds the dataset with other dtypes and shapes of some columns. Raises ``InvalidData`` if a number would change."""
     left_out: Sequence[str] = ()
-    """Columns of a table that are left out because they contain text."""
+    """Columns of a table that are left out because they contain text, or the names of people's conversations that the model cannot read."""
 
 
 def with_validation(train: PreparedDataset, validation: PreparedDataset) -> PreparedDataset:

@@ -194,6 +194,7 @@ class OpenVote(Message):
     """Opens a vote between a release and the current one. Answered like :class:`GetTally`."""
 
     candidate: str
+    """The release; '' = it is only checked that a vote could be opened, and the answer is empty."""
     quota: int
 
 

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import asdict, replace
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
-from dcnr.cli.show.output import print_fields, print_table, say, warn
+from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import DCNRError
+from dcnr.people.submissions import DATASET
 from dcnr.platform.shell import quote
 from dcnr.session.dataset import Manifest
-from dcnr.session.record import Record
+from dcnr.session.record import NAME_CHARACTERS, Record
 from dcnr.session.release import CURRENT, release_in
 
 if TYPE_CHECKING:
@@ -24,16 +27,19 @@ SUMMARY_TOKENS = 2048
 """Approximate number of held-out tokens with which base and result are compared after training: seconds for a small model."""
 SUMMARY_PNODES = 2
 """Most PNodes that load a model for that comparison. Loading would take others longer than their share of the work."""
+VOTE_EXAMPLES = 50
+"""Most held-out examples on which a candidate is compared with ``current``: minutes on a laptop, also with passages."""
 SHOWN_CHARACTERS = 240
 
 
 def print_results(results: Sequence[EvalResult]) -> None:
     """Prints one row for each model, and warns of examples that were left out or not verified."""
     print_table(
-        ("model", "loss", "perplexity", "exact match", "examples", "tokens", "too long", "pnodes"),
+        ("model", "bits per byte", "loss", "perplexity", "exact match", "examples", "tokens", "too long", "pnodes"),
         (
             (
                 f"{one.name.partition('@')[0]}@{one.step}" if one.session else one.name,
+                f"{one.bits_per_byte:.4f}",
                 f"{one.loss:.4f}",
                 f"{one.perplexity:,.2f}" if one.perplexity < 1e9 else f"{one.perplexity:.2e}",
                 _exact(one),
@@ -47,8 +53,10 @@ def print_results(results: Sequence[EvalResult]) -> None:
     )
     if unanswered := results[0].unanswered:
         warn(f"conversations that were left out because they have no answer: {unanswered:,}")
-    if len({one.tokens for one in results}) > 1:
-        warn("the models were scored on different tokens, so their losses are not directly comparable")
+    if len({one.examples for one in results}) > 1:
+        warn("the models were scored on different examples, so their figures are not directly comparable")
+    elif len({one.tokens for one in results}) > 1:
+        warn("the models have different tokens, so compare their bits per byte (lower is better), not their losses")
     for one in results:
         if one.untrusted:
             warn(f"{one.name}: untrusted PNodes scored {one.untrusted:,} of the examples, which was not audited")
@@ -61,18 +69,46 @@ def _exact(result: EvalResult) -> str:
 
 def print_samples(results: Mapping[str, EvalResult]) -> None:
     """Prints each question with the expected answer, and the answer of each model under its label."""
-    blocks: dict[tuple[str, str], dict[str, str]] = {}
+    blocks: dict[object, dict[str, str]] = {}
+    # Different chat templates may change the text of the same question, as by joining it with the system prompt.
+    in_step = len({(result.examples, result.too_long) for result in results.values()}) == 1
     for label, result in results.items():
-        for sample in result.samples:
-            block = blocks.setdefault((sample.question, sample.expected), {})
+        for number, sample in enumerate(result.samples):
+            question = sample.question  # Its end is shown, because passages come first.
+            asked = "... " * (len(question) > SHOWN_CHARACTERS) + question[-SHOWN_CHARACTERS:]
+            fields = {"prompt:": asked, "expected:": _short(sample.expected)}
+            block = blocks.setdefault(number if in_step else (question, sample.expected), fields)
             block[f"{label}:"] = _short(sample.answer, sample.complete)
-    for (question, expected), answers in blocks.items():
+    for block in blocks.values():
         say("")
-        print_fields({"prompt:": _short(question), "expected:": _short(expected), **answers})
+        print_fields(block)
 
 
 def _short(text: str, complete: bool = True) -> str:
     return text if complete and len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]} ..."
+
+
+def compare_with_current(net: Client, run: Run, json: bool) -> None:
+    """Shows ``current`` and a session's result on the community's held-out examples, in the precision in which people will vote on them."""
+    if not Record.from_bytes(run.info().record).rows_validation:
+        warn("no comparison with the current model: the dataset has no held-out examples")
+        return
+    with progress_bar(in_bytes=False) as progress:
+        evaluate = partial(net.evaluate, max_examples=VOTE_EXAMPLES, max_pnodes=SUMMARY_PNODES, on_progress=progress)
+        current, candidate = evaluate([CURRENT, run.id[:12]], DATASET, samples=SAMPLES, precision="")
+    if json:
+        print_json({"current": asdict(current), "candidate": asdict(candidate)})
+        return
+    say("\nboth models on the held-out examples:")
+    print_results([current, replace(candidate, name="candidate", session="")])
+    print_samples({"current": current, "candidate": candidate})
+    say("")
+
+
+def free_release_name(net: Client, session: str) -> str:
+    """Returns the first of the names SESSION-v1, SESSION-v2 and so on that no release has."""
+    taken = {known.release.name for known in net.releases()}
+    return next(free for number in count(1) if (free := f"{session[: NAME_CHARACTERS - 8]}-v{number}") not in taken)
 
 
 def show_learned(net: Client, run: Run, network: str | None) -> None:
@@ -83,19 +119,18 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         record = Record.from_bytes(info.record)
         if info.state != "finished" or not record.tokenizer or not (base := release_in(record.init)):
             return
-        taken = {known.release.name for known in net.releases()}
+        release = free_release_name(net, name := info.name or run.id[:12])
         unique = sum(other.name == info.name for other in net.sessions()) == 1
     except (DCNRError, KeyboardInterrupt):
         return
     voters = False
     with suppress(DCNRError):  # Older orchestrators have no people.
         voters = bool(net.people()) and net.named_release(CURRENT) is not None
-    name, where = info.name or run.id[:12], f" --network {quote(network)}" if network else ""
+    where = f" --network {quote(network)}" if network else ""
     try:
         _compare(net, base, run.id, record)
     except (DCNRError, OSError, KeyboardInterrupt) as error:
         warn(f"no comparison with the base: {'interrupted' if isinstance(error, KeyboardInterrupt) else error}")
-    release = next(free for number in count(1) if (free := f"{name}-v{number}") not in taken)
     say("")
     source = f"{quote(name) if unique else run.id[:12]} --name {quote(release)}{where}"
     say(f"next: dcnr {'vote open' if voters else 'model promote'} {source}")

@@ -15,12 +15,13 @@ from dcnr.client.evaluation.results import EvalOptions, EvalResult, EvalSample
 from dcnr.client.evaluation.samples import generate_samples
 from dcnr.client.evaluation.scoring import score, wait_for_replicas
 from dcnr.client.inference import Answers
-from dcnr.client.ports import Toolkit
+from dcnr.client.ports import ChatSplits, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.run import AsyncRun
 from dcnr.errors import InvalidData, NotFound, NotInThisVersion, UnknownName, UsageError
 from dcnr.ids import SessionId
 from dcnr.inference.chat.output import reasoning_markers
+from dcnr.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.positions import declared_length
@@ -61,6 +62,10 @@ async def evaluate(client: Requests, toolkit: Toolkit, options: EvalOptions) -> 
             read[_reading(target.model)] = await read_data(
                 client, toolkit, options.data, target.model, columns=options.columns or {}, row_length=row_length
             )
+    if isinstance(data := options.data, ChatSplits) and (dropped := {n for one in read.values() for n in one.dropped}):
+        # What one model cannot read is left out for all, so that they are scored on the same examples.
+        common = replace(data, train={name: one for name, one in data.train.items() if name not in dropped})
+        return await evaluate(client, toolkit, replace(options, data=common))
     return [await _evaluate(client, target, read[_reading(target.model)], options) for target in targets]
 
 
@@ -109,13 +114,13 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
     count, is_chat = min(data.count, options.max_examples or data.count), data.manifest.chat is not None
     progress: Callable[[str, int, int], None] = options.on_progress or (lambda *_: None)
     shown: list[Example] = []
-    beyond = 0
+    beyond = scored_bytes = 0
     template = target.model.release.chat_template if target.model.release else ""
     reasons = is_chat and reasoning_markers(template, "")
-    tokenizer = await client.tokenizer_of(target.model.tokenizer) if reasons else None
+    tokenizer = await client.tokenizer_of(target.model.tokenizer)
 
     async def examples(context: int) -> AsyncGenerator[Example]:
-        nonlocal beyond
+        nonlocal beyond, scored_bytes
         number = 0
         async with aclosing(data.examples(client)) as found:
             async for example in found:
@@ -124,7 +129,12 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
                 else:
                     if is_chat and len(shown) < options.samples:
                         shown.append(example)
-                    yield example if tokenizer is None else without_reasoning(example, tokenizer, template)
+                    scored = without_reasoning(example, tokenizer, template) if reasons else example
+                    for start, end in scored.answers():
+                        # An answer's end token and the spaces around it belong to the chat template.
+                        text = decoded(tokenizer, scored.tokens[start : end - is_chat])
+                        scored_bytes += len((text.strip() if is_chat else text).encode())
+                    yield scored
                 if (number := number + 1) == count:
                     return
 
@@ -146,8 +156,7 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
             samples: tuple[EvalSample, ...] = ()
             if shown:
                 progress(f"generating with {target.name}", 0, 0)
-                reader = tokenizer or await client.tokenizer_of(target.model.tokenizer)
-                samples = await generate_samples(answers, shown, reader, target.model.release)
+                samples = await generate_samples(answers, shown, tokenizer, target.model.release)
     too_long, unanswered = data.left_out
     return EvalResult(
         name=target.name,
@@ -164,4 +173,5 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
         pnodes=dict(sorted(scores.pnodes.items())),
         untrusted=scores.untrusted,
         samples=samples,
+        bits_per_byte=math.fsum(scores.losses) / math.log(2) / max(scored_bytes, 1),
     )

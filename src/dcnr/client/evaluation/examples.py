@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass
 
 from dcnr.client import numbering
@@ -28,6 +28,8 @@ class EvalData:
     """The shards of files, all of whose examples count; ``None`` = it is a stored dataset, of which the validation split counts."""
     row_length: int
     """Number of tokens in each row of a plain text."""
+    dropped: Sequence[str] = ()
+    """Names of the community's conversations that are too long for the model, or that its chat template refuses."""
 
     @property
     def _splits(self) -> tuple[str, ...]:
@@ -90,7 +92,7 @@ async def read_data(
 
     Raises :class:`InvalidData` for data that are neither chat examples nor text, or that have no example to evaluate.
     """
-    objects = None
+    objects, dropped = None, list[str]()
     if isinstance(data, str) and not is_files(data):
         try:
             manifest = Manifest.from_bytes((await client.dataset(data))[1])
@@ -102,7 +104,7 @@ async def read_data(
         longest = max_context(analyse(model.definition))
         reading = ReadOptions(split=0.0, chat_columns=columns, context=longest, positions=longest)
         prepared = await prepare(toolkit, data, await numbering.numbered(client, model, reading, {}), None)
-        manifest, objects = Manifest.from_bytes(prepared.manifest), prepared.objects
+        manifest, objects, dropped = Manifest.from_bytes(prepared.manifest), prepared.objects, list(prepared.left_out)
     if manifest.tokenizer is None:
         raise InvalidData(
             f"{manifest.name!r}: found columns of numbers, expected chat examples or text. If a table has questions and answers, name "
@@ -115,7 +117,7 @@ async def read_data(
             raise InvalidData(
                 f"dataset {manifest.name!r} has another tokenizer or chat template than {model}: evaluate on its files instead"
             ) from error
-    found = EvalData(manifest=manifest, objects=objects, row_length=row_length)
+    found = EvalData(manifest=manifest, objects=objects, row_length=row_length, dropped=dropped)
     if not found.count:
         what = "held-out examples: evaluate on a file instead" if objects is None else "text to predict"
         raise InvalidData(f"{manifest.name!r} has no {what}")

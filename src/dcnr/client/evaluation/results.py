@@ -13,10 +13,10 @@ from dcnr.session.columns import Wanted
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvalOptions:
     """``data``: files with chat examples or plain text, or a list of dicts (see :meth:`add_data`, also for ``columns``), which each model
-    reads with its own tokenizer and chat template; or a stored dataset, of which the validation split is used. ``context``: tokens per
-    row of a text, by default as in training; longer chat examples are left out. ``max_examples``: only the first ones; 0 = all.
-    ``max_pnodes``: 0 = all PNodes with memory for a model. ``precision``: the weight format in which it is loaded. ``samples``: number of
-    chat examples for which answers are generated too.
+    reads with its own tokenizer and chat template; ``community``, whose held-out examples are read in the same way; or a stored dataset,
+    of which the validation split is used. ``context``: tokens per row of a text, by default as in training; longer chat examples are left out.
+    ``max_examples``: only the first ones; 0 = all. ``max_pnodes``: 0 = all PNodes with memory for a model. ``precision``: the weight format
+    in which it is loaded. ``samples``: number of chat examples for which answers are generated too.
     ``on_progress`` is called with what is being done, the examples that are done, and all examples (0 = not known)."""
 
     models: str | Sequence[str] = field(kw_only=False)
@@ -75,3 +75,5 @@ class EvalResult:
     untrusted: int
     """Number of examples that untrusted PNodes have scored. Their results are not audited."""
     samples: tuple[EvalSample, ...] = ()
+    bits_per_byte: float = 0.0
+    """The summed loss in bits, divided by the UTF-8 bytes of the scored text. Unlike ``loss``, it is comparable between tokenizers."""

@@ -153,7 +153,7 @@ def prepare_chats(
     """
     check_split(split or 0.0)
     chat = ChatFormat(tokenizer=load_tokenizer(tokenizer_data), release=release)
-    spool = _Spool(context)
+    spool, dropped = _Spool(context), list[str]()
 
     async def read() -> int:
         """Fills the spool, and returns the number of examples before those of ``validation``."""
@@ -163,6 +163,8 @@ def prepare_chats(
             for part in (conversations, validation or ()):
                 async for tokenized in tokenizer.tokenized(part):
                     spool.add(tokenized)
+                    if not (strict or tokenized.examples):
+                        dropped.append(tokenized.conversation.where)
                     done += sum(len(message["content"]) for message in tokenized.conversation.messages)
                     progress("tokenizing", done, 0)
                 ends.append(spool.end_training())
@@ -227,7 +229,9 @@ def prepare_chats(
         **left_out,
         **preview(first, partial(decoded, chat.tokenizer)),
     }
-    return PreparedDataset(id=manifest.id, manifest=manifest.to_bytes(), objects=objects, understood=understood)
+    return PreparedDataset(
+        id=manifest.id, manifest=manifest.to_bytes(), objects=objects, understood=understood, left_out=dropped
+    )
 
 
 def held_out(hashes: NDArray[np.uint64], split: float | None) -> NDArray[np.bool_]:

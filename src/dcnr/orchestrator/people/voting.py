@@ -44,10 +44,13 @@ class Voting:
 
     async def open(self, message: m.OpenVote) -> dict[str, Any]:
         await self.releases.fresh()
-        candidate, current = self.releases.find(message.candidate), self.releases.find(CURRENT)
+        candidate, current = self.releases.find(message.candidate or CURRENT), self.releases.find(CURRENT)
         for release in (candidate, current):
             if not release.reads:
                 raise Refused(f"a vote compares the answers of two language models, but {release.name!r} reads no text")
+        if not message.candidate:
+            await self.check_opening(message.quota)
+            return {}
         electorate, unix_s = await self._electorate(), self.effects.unix_s()
         votes = await self.votes.commit(lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s))
         return self._tally(votes.find(0), "")

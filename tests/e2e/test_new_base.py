@@ -1,0 +1,169 @@
+"""The community's examples follow it to a model of another family, with real processes: train, compare, vote, promote, roll back."""
+
+import json
+import math
+import re
+import urllib.error
+import urllib.request
+
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.client.blocking import Client, Run
+from dcnr.errors import NoCapacity
+from dcnr.huggingface import read_pretrained
+from dcnr.runtime.supervisor import LocalNetwork
+from tests import other_base, small_qwen3
+from tests.chats import talk
+from tests.waiting import until
+
+pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(600)]
+
+TRAIN = "--data", "community", "--lora", "--lr", 0.03, "--batch-size", 4
+
+
+def example(question, answer="yes", *earlier, **more):
+    return {"prompt": [*earlier, {"role": "user", "content": question}], "chosen": answer, **more}
+
+
+class Club:
+    """A community with the releases ``old`` and ``new``, whose rows have 96 tokens, and in which examples need no review."""
+
+    def __init__(self, local, net):
+        self.local, self.net = local, net
+
+    def run(self, *words, code=0):
+        done = CliRunner().invoke(app, list(map(str, words)), env={"DCNR_NETWORK": self.local.address})
+        assert done.exit_code == code, (done.output, done.exception)
+        return done.output
+
+    def add_ana(self):
+        self.ana = json.loads(self.run("people", "add", "Ana", "--json"))
+
+    def call(self, path, **body):
+        """The reply to Ana's request, or the last event of a stream. It is repeated while the gateway asks for that."""
+        headers = {"Authorization": f"Bearer {self.ana['key']}", "Content-Type": "application/json"}
+        url = self.ana["base_url"].removesuffix("v1") + path
+        request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers)
+        replies = []
+
+        def is_answered():
+            try:
+                with urllib.request.urlopen(request) as response:
+                    replies.append(response.read().decode())
+            except urllib.error.HTTPError as error:
+                error.close()
+                if error.code not in (429, 503):
+                    raise
+            return replies
+
+        until(is_answered)
+        return json.loads(replies[0].rpartition("data: ")[2])
+
+    def chat(self):
+        """The number of tokens of a prompt, which tells the base, and the answer."""
+        asked = {"model": "current", "messages": example("Is the hen there?")["prompt"], "max_tokens": 6}
+        reply = self.call("v1/chat/completions", **asked, temperature=0)
+        return reply["usage"]["prompt_tokens"], reply["choices"][0]["message"]["content"]
+
+
+@pytest.fixture
+def club(tmp_path):
+    with (
+        LocalNetwork(tmp_path / "network", 1, community=True, gateway=("--listen", "127.0.0.1:0")) as local,
+        dcnr.connect(local.address) as net,
+    ):
+        for name, model in (("old", small_qwen3), ("new", other_base)):
+            net.add_release(read_pretrained(model.write(tmp_path / f"{name}-model"), context=96), name=name)
+        club = Club(local, net)
+        club.run("charter", "propose", "--approvals", 0, "--vote")
+        yield club
+
+
+def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
+    run, net = club.run, club.net
+    assert "no release is promoted" in run("train", "new", *TRAIN, "--vote", code=2)
+    run("model", "promote", "old")
+    assert "nobody could vote" in run("train", "new", *TRAIN, "--vote", code=1)
+    club.add_ana()
+    club.call("api/v1/me/consent", named=True)
+    # The new base refuses system prompts.
+    system = [{"role": "system", "content": "Be brief."}]
+    examples = [example(f"Is {n} there?", "yes", *(system, talk(f"Hi {n}", "Hello"), [])[n % 3]) for n in range(120)]
+    club.call("api/v1/submissions", examples=examples)
+    assert not net.sessions()
+
+    first = run("train", "current", *TRAIN, "--steps", 2, "--name", "week", "--vote")
+    assert re.search(r"candidate +week-v1\nagainst +old\noutcome +open", first)
+    assert "vote 1 is still open" in run("train", "new", *TRAIN, "--vote", code=1)
+    assert len(net.sessions()) == 1
+    run("vote", "close")
+    held = [one for page in net.approved_examples() for one in page.examples if one.split == "validation"]
+    common = sum(b"Be brief" not in one.text for one in held)
+    assert 3 <= common < len(held) == 6
+
+    before = club.chat()
+    shown = run("train", "new", *TRAIN, "--steps", 40, "--name", "move", "--vote")
+    assert "community-v1: 120 approved examples, of which 6 are held out" in shown
+    assert [one for page in net.approved_examples() for one in page.examples if one.split == "validation"] == held
+    old, new = net.evaluate(["old", "move-v1"], "community", precision="")
+    assert (old.examples, new.examples, old.tokens, new.tokens) == (common, common, 4 * common, 2 * common)
+    for label, result in (("current", old), ("candidate", new)):
+        assert result.bits_per_byte == pytest.approx(result.loss * result.tokens / math.log(2) / (len("yes") * common))
+        assert re.search(rf"\n{label} +{result.bits_per_byte:.4f} ", shown)
+    assert new.bits_per_byte < old.bits_per_byte
+    assert len(re.findall(r"prompt: +Is \d+ there\?\nexpected: +yes\ncurrent: .*\n(?: .*\n)*candidate: ", shown)) == 3
+    assert club.chat() == before
+
+    for number in range(20):
+        pair = club.call("api/v1/vote/pair", question=f"Is {number}0 there?")
+        assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "prompt", "a", "b", "sources"}
+        pick = max("ab", key=lambda side: pair[side]["text"].isascii())
+        if club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)["outcome"] != "open":
+            break
+    run("model", "promote", "move-v1")
+    until(lambda: club.chat()[0] != before[0])
+    assert "yes" in club.chat()[1]
+    page = club.call("api/v1/releases/move-v1")
+    assert (page["origin"]["base"], page["licence"], page["contributions"]["Examples by"]) == ("new", "mit", "Ana")
+    assert page["contributions"]["Dataset version"].startswith("community-v1")
+    assert page["contributions"]["Vote"].startswith("number 2, won")
+
+    assert "old is the current release" in run("model", "rollback", "current")
+    until(lambda: club.chat() == before)
+    run("model", "promote", "move-v1")
+    until(lambda: club.chat()[0] != before[0])
+
+    run("model", "rollback", "old", "--force")
+    run("model", "delete", "week-v1")
+    net.session("week").delete()
+    assert net.release("current").release.name == "move-v1"
+    until(lambda: CliRunner().invoke(app, ["model", "delete", "old", "--network", club.local.address]).exit_code == 0)
+    assert "yes" in club.chat()[1]
+    later = club.call("api/v1/releases/move-v1")
+    assert all(later[fact] == page[fact] for fact in ("origin", "licence", "authors", "vote"))
+
+
+def test_a_command_that_ends_before_the_vote_says_how_to_go_on(club, monkeypatch):
+    def fails(error):
+        def call(*_, **__):
+            raise error
+
+        return call
+
+    club.run("model", "promote", "old")
+    club.add_ana()
+    club.call("api/v1/submissions", examples=[example(f"Is {n} there?") for n in range(20)])
+    for owner, method, error, code in (
+        (Run, "__iter__", KeyboardInterrupt(), 0),
+        (Client, "evaluate", KeyboardInterrupt(), 130),
+        (Client, "evaluate", NoCapacity("no PNode can load it"), 1),
+    ):
+        with monkeypatch.context() as patched:
+            patched.setattr(owner, method, fails(error))
+            shown = club.run("train", "new", *TRAIN, "--steps", 2, "--vote", code=code)
+        compare, vote = re.findall(r"\n  dcnr ((?:eval|vote) .*)", shown)
+    assert "bits per byte" in club.run(*compare.split())
+    assert re.search("outcome +open", club.run(*vote.split()))
