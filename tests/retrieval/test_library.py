@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.errors import NotInThisVersion, Unavailable, Unreachable
+from dcnr.errors import NotAdmitted, NotInThisVersion, Unavailable, Unreachable
 from dcnr.people.documents import Passage
 from dcnr.protocol import messages as m
 from dcnr.retrieval import index
 from dcnr.retrieval import library as module
 from dcnr.retrieval.library import Library
 from tests.retrieval.store import CLUB, Store
+from tests.waiting import until
 
 
 async def names(library: Library, question: str) -> list[str]:
@@ -161,3 +162,29 @@ async def test_two_libraries_share_a_folder_and_skip_a_lost_text(tmp_path: Path)
     store.documents["lost"] = 9, "document-lost", b""
     for library in await asyncio.gather(opened(store, tmp_path), opened(store, tmp_path)):
         assert (await names(library, "treasurer"), library.problem) == (["board"], "")
+
+
+async def test_an_excluded_gateway_deletes_its_index(tmp_path: Path) -> None:
+    library = await opened(store := Store(**CLUB), tmp_path)
+    store.error = NotAdmitted("this machine is blocked")
+    assert (await names(library, "treasurer"), files_in(tmp_path)) == ([], [])
+
+
+async def test_without_searches_a_late_text_is_indexed_and_a_removed_one_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "_POLL_S", 0)
+    store = Store(**CLUB)
+    board = store.documents["board"]
+    store.documents["board"] = *board[:2], b""
+    watching = asyncio.create_task((await opened(store, tmp_path)).watch())
+
+    def stored() -> bool:
+        return b"Anna Berg" in (tmp_path / "index.sqlite").read_bytes()
+
+    store.documents["board"] = board
+    await asyncio.to_thread(until, stored)
+    del store.documents["board"]
+    await asyncio.to_thread(until, lambda: not stored())
+    watching.cancel()
+    await asyncio.wait([watching])

@@ -15,7 +15,7 @@ from dcnr.people.documents import DocumentText, Passage
 from dcnr.platform import files
 from dcnr.retrieval.terms import terms
 
-FORMAT = f"1 {unicodedata.unidata_version}"
+FORMAT = f"2 {unicodedata.unidata_version}"
 """Version of the tables and of the terms. FTS5 can only delete a row if it is given the terms that were inserted."""
 _SCHEMA = """PRAGMA journal_mode = WAL; BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS about (format, network);

@@ -11,7 +11,7 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import Any, TypeVar
 
-from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Unavailable
+from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Refused, Unavailable
 from dcnr.people.document_calls import Calls, document_texts, list_documents
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Index, Source, select
@@ -22,7 +22,7 @@ Result = TypeVar("Result")
 
 _PATIENCE_S = 2.0
 """Time for which a search waits for an orchestrator, and for an update of the index that has just begun."""
-_POLL_S = 10.0
+_POLL_S = 20.0
 """Time after which a gateway without searches learns of new and removed documents."""
 _BATCH_BYTES = 1 << 20
 
@@ -102,7 +102,7 @@ class Library:
                 listed = await self._calls.expect(m.ListDocuments(revision=self._revision, after=2**53), m.DocumentList)
             if changed := listed.revision != self._revision:
                 listed = await list_documents(self._calls)
-        except NotInThisVersion:
+        except (NotInThisVersion, Refused):  # A gateway that was excluded would never learn of a removal.
             changed, listed = True, m.DocumentList(revision="", documents=(), more=False)
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
         if changed and (approved := frozenset(one.id for one in listed.documents)) != self._approved:

@@ -12,7 +12,7 @@ _UNSPACED = f"{_HAN}\u3041-\u309a\u30a1-\u30fa\u30fc\u0e01-\u0eff\u1000-\u109f\u
 UNSPACED = re.compile(f"[{_UNSPACED}]")
 _INDIC = "\u0900-\u0963\u0970-\u0dff\u0f40-\u0fbc"
 """Scripts whose vowels are combining marks, at which ``\\w`` would end a word."""
-_WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]|[{_INDIC}])+")
+_WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]+|[{_INDIC}]+)+")
 _THOUSANDS = re.compile(r"(?<=[0-9])[,.' ](?=[0-9]{3}\b)")
 _IGNORED = re.compile("[\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0640\u064b-\u065f\u0670\u00ad\u200c\u200d]")
 """Accents, the optional vowels of Hebrew and Arabic, soft hyphens and joiners."""
@@ -38,17 +38,21 @@ def words(text: str) -> list[str]:
     return _WORD.findall(_THOUSANDS.sub("", text))
 
 
-@lru_cache(20_000)
 def word_terms(word: str) -> tuple[str, ...]:
-    """The terms of a word. Its other forms, and compounds with it, share some of them."""
+    """The terms of a word, or of a run without spaces: its pairs of characters, and the characters that can be a word."""
+    if not UNSPACED.match(word):
+        return _stems(word)
+    return *map(str.__add__, word, word[1:]), *re.findall(f"[{_HAN}]|^[\uac00-\ud7a3]", word)
+
+
+@lru_cache(50_000)
+def _stems(word: str) -> tuple[str, ...]:
+    """The beginning and the end of a word's stem, of which its other forms, and compounds with it, share some."""
     if word[0].isdecimal():  # The sorted parts make 2025-03-07 equal to 7.3.2025.
         parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", word)]
         return tuple(dict.fromkeys([*parts, "x".join(sorted(parts))]))
-    if UNSPACED.match(word):  # Pairs of characters, and the characters that can be a word.
-        pairs = (word[start : start + 2] for start in range(len(word) - 1))
-        return (*pairs, *re.findall(f"[{_HAN}]|^[\uac00-\ud7a3]", word))
-    stem = _ENDING.sub("", _PREFIX.sub("", word), count=1)
-    return tuple(dict.fromkeys([stem[:7], stem[:4], stem[-5:]]))
+    stem = _ENDING.sub("", word := _PREFIX.sub("", word), count=1)
+    return tuple(dict.fromkeys([stem[:6], word[:4], stem[-6:]]))
 
 
 def terms(text: str) -> list[str]:
