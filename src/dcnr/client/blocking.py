@@ -338,6 +338,9 @@ class Client(Blocking[AsyncClient]):
     drain = waits(AsyncClient.drain)
     block = waits(AsyncClient.block)
 
+    add_document = waits(AsyncClient.add_document)
+    documents = waits(AsyncClient.documents)
+    moderate = waits(AsyncClient.moderate)
     add_person = waits(AsyncClient.add_person)
     people = waits(AsyncClient.people)
     remove_person = waits(AsyncClient.remove_person)

@@ -39,6 +39,7 @@ BENCHMARKS = {
     "structured": ("dcnr.devtools.bench.structured", "speed of structured output, against free text"),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
     "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
+    "documents": ("dcnr.devtools.bench.documents", "quality of search and answers on XQuAD; speed of the index"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
 WITH_LORA = {
@@ -53,6 +54,7 @@ WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 @headings({"Models": "model gguf llama_bench lora"})
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
+    folder: Annotated[Path | None, typer.Argument(help="For documents: the folder of XQuAD.")] = None,
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
     full: Annotated[
         bool, typer.Option("--full", help="For recovery: train for ten minutes under kills, instead of one and a half.")
@@ -83,13 +85,13 @@ def bench(
             metavar="PART",
             help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory "
-            "and quality.",
+            "and quality. For documents: search, answers or scale.",
         ),
     ] = None,
     model: Annotated[
         str | None,
         typer.Option(
-            metavar="OWNER/NAME|DIR", help="For finetune --lora: a chat model. Default: SmolLM2-135M-Instruct."
+            metavar="OWNER/NAME|DIR", help="A chat model, for documents and finetune --lora (SmolLM2-135M-Instruct)."
         ),
     ] = None,
     gguf: Annotated[
@@ -126,10 +128,10 @@ def bench(
         "steps": (["gradients", "finetune --lora"], steps),
         "rate": (["link"], rate),
         "requests": (["serve"], requests),
-        "only": (["serve", "finetune --lora"], only),
+        "only": (["serve", "finetune --lora", "documents"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
-        "model": (["finetune --lora"], model),
+        "model": (["finetune --lora", "documents"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
     }
@@ -139,6 +141,9 @@ def bench(
             raise UsageError(
                 f"--{option.replace('_', '-')} applies to the benchmark {' or '.join(takers)}, not to {name}"
             )
+    if folder and name != "documents":
+        raise UsageError(f"a folder applies to the benchmark documents, not to {name}")
+    chosen |= {"folder": folder} if folder else {}
     if gguf and requests:
         raise UsageError("give --gguf or --requests, not both")
     if lora and name not in WITH_LORA:

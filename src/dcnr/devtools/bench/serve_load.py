@@ -94,14 +94,14 @@ def connected(local: LocalNetwork) -> closing[http.client.HTTPConnection]:
     return closing(http.client.HTTPConnection(local.gateways[0].address, timeout=PATIENCE_S))
 
 
-def _send(connection: http.client.HTTPConnection, **fields: Any) -> None:
+def _send(connection: http.client.HTTPConnection, path: str = "/v1/completions", **fields: Any) -> None:
     body = json.dumps({"model": NAME, **fields})
-    connection.request("POST", "/v1/completions", body, {"Content-Type": "application/json"})
+    connection.request("POST", path, body, {"Content-Type": "application/json"})
 
 
-def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
+def complete(connection: http.client.HTTPConnection, path: str = "/v1/completions", **fields: Any) -> Any:
     """Send a completion request with these fields and return its response. Raises :class:`ComputeError` if it is refused."""
-    _send(connection, **fields)
+    _send(connection, path, **fields)
     response = connection.getresponse()
     answer = json.load(response)
     if response.status != 200:
