@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial
 from pathlib import Path
@@ -72,8 +72,9 @@ def _scan(path: Path) -> str:
     invalid = _first_invalid(path)
     if invalid is None:
         return UTF8
-    if _may_be_windows(path):
-        return WINDOWS
+    with decompressed(path.open("rb")) as file:
+        if may_be_windows(iter(partial(file.read, READ_BYTES), b"")):
+            return WINDOWS
     line, byte = invalid
     raise InvalidData(
         f"{path}: line {line}: found the byte {byte:#04x}, which is not UTF-8, and the file is not in Windows-1252 either: save it "
@@ -94,21 +95,20 @@ def _first_invalid(path: Path) -> tuple[int, int] | None:
     return None
 
 
-def _may_be_windows(path: Path) -> bool:
+def may_be_windows(chunks: Iterable[bytes]) -> bool:
     """Whether a file that is not UTF-8 is plausible in Windows-1252, unlike damaged UTF-8, text in other scripts and binary data."""
     western = other = 0
-    with decompressed(path.open("rb")) as file:
-        for data in iter(partial(file.read, READ_BYTES), b""):
-            if len(data.translate(None, _NOT_WINDOWS)) < len(data):
-                return False
-            if data.isascii():
-                continue
-            if _WESTERN_UTF8.search(data):
-                return False
-            for run in _HIGH_RUN.findall(data):
-                # A run that is valid UTF-8 indicates a file in that encoding with some damaged bytes.
-                if len(run) > _WESTERN_RUN_MOST or len(run.decode(errors="ignore").encode()) == len(run):
-                    other += len(run)
-                else:
-                    western += len(run)
+    for data in chunks:
+        if len(data.translate(None, _NOT_WINDOWS)) < len(data):
+            return False
+        if data.isascii():
+            continue
+        if _WESTERN_UTF8.search(data):
+            return False
+        for run in _HIGH_RUN.findall(data):
+            # A run that is valid UTF-8 indicates a file in that encoding with some damaged bytes.
+            if len(run) > _WESTERN_RUN_MOST or len(run.decode(errors="ignore").encode()) == len(run):
+                other += len(run)
+            else:
+                western += len(run)
     return western > other
