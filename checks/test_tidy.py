@@ -10,6 +10,7 @@ LINES_MOST = 950
 BROAD = {
     "dcnr.runtime.worker": 2,
     "dcnr.runtime.driver": 1,
+    "dcnr.data.documents.extraction": 1,
     "dcnr.data.text.tokenizer": 1,
     "dcnr.data.text.workers": 1,
     "dcnr.devtools.sim.world": 1,

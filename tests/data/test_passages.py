@@ -43,7 +43,7 @@ def test_a_passage_has_the_headings_above_it_and_the_page_on_which_it_begins():
 
 
 def test_control_characters_do_not_survive():
-    assert clean("a\x1b[2J\0b\u202e\tc\xadd\r\n\r\n e\u0301\x9b \ud800") == "a[2Jb cd\né"
+    assert clean("\x1b[32ma\x1b[2J\0b\u202e\tc\xadd\r\n\r\n e\u0301\x9b \ud800") == "a[2Jb cd\né"
 
 
 @settings(max_examples=25, deadline=None)

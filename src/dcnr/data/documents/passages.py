@@ -15,8 +15,10 @@ TOKENS_LEAST, TOKENS_MOST = 200, 300
 HEADING_CHARACTERS = 200
 _TOKEN_BYTES = 4
 _COSTLY = re.compile(r"[0-9\u2e80-\U0010ffff]")
-_INVISIBLE = re.compile(r"[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]")
-"""Control characters, soft hyphens, overrides of the writing direction, and code points without a standard meaning."""
+_INVISIBLE = re.compile(
+    r"\x1b\[[\d;]*m|[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]"
+)
+"""Color codes, control characters, soft hyphens, overrides of the writing direction, and code points without a standard meaning."""
 _BOUNDARIES = (r"\n\n", r"[.!?…؟।][\"'”’»)]*\s|[。！？][”」』）]*", r"\n", r"[,;:]\s|[，、；]", r"\s", r"(?s).")
 """Patterns after which a passage may end, the best first."""
 
@@ -57,20 +59,22 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
     passages: list[Passage] = []
     headings: list[Block] = []
     section: list[Block] = []
+    above: Block | None = None  # A heading that no text has followed yet.
     for given in (*blocks, Block("end", 1)):
         block = given._replace(text=clean(given.text))
         is_heading = block.level and 0 < len(block.text) <= HEADING_CHARACTERS
         if is_heading or (given == BREAK and section):
-            if not section and headings and headings[-1].level >= block.level:
-                section = headings[-1:]  # A heading without text would be lost.
+            if above and above.level >= block.level:
+                section = [above]  # It would be lost.
             path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
             for page, text in _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
             section = []
         if is_heading:
-            headings = [*(one for one in headings if one.level < block.level), block]
+            headings, above = [*(one for one in headings if one.level < block.level), block], block
         elif block.text:
             section.append(block)
+            above = None
     return tuple(passages)
 
 

@@ -1,0 +1,59 @@
+"""The sandbox process that turns files into passages: ``python -m dcnr.data.documents.extraction CPU_S MEMORY_BYTES``.
+
+A request is a line with the JSON ``[name, size]``, and the file. Its reply is a line with a JSON message, and a line with the document,
+which is empty if the message is an error. The system ends the process when it has computed for CPU_S on one file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+from pathlib import PurePosixPath
+
+from dcnr.data.documents import markup, pdf
+from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
+from dcnr.data.documents.reader import FORMATS
+from dcnr.errors import InvalidData
+from dcnr.people.documents import DocumentText, check_size
+from dcnr.platform import sandbox
+
+
+def extract(name: str, data: bytes) -> tuple[str, bytes]:
+    """Returns a note, and the serialized document. Raises :class:`InvalidData`, and whatever a library raises for a damaged file."""
+    path = PurePosixPath(name)
+    kind = FORMATS[path.suffix.lower()]
+    blocks, title, note = getattr(pdf if kind == "pdf" else markup, f"read_{kind}")(data)
+    check_size(sum(len(one.text.strip()) for one in blocks))
+    if (first := next((one for one in blocks if clean(one.text)), None)) is None:
+        raise InvalidData("it has no text")
+    # Metadata are often left over from a template, so a first heading that stands above all others is preferred.
+    if [one for one in blocks if 0 < one.level <= first.level and one.text.strip()] == [first]:
+        title = first.text
+    title = (clean(title) or path.stem)[:HEADING_CHARACTERS]
+    source = hashlib.sha256(data).hexdigest()
+    document = DocumentText(name=name, title=title, source_sha256=source, passages=cut(blocks, title)).to_bytes()
+    check_size(len(document))
+    return note, document
+
+
+def main(cpu_s: float, memory_bytes: int) -> None:
+    sandbox.limit_memory(memory_bytes)
+    while request := sys.stdin.buffer.readline():
+        name, size = json.loads(request)
+        data, document = sys.stdin.buffer.read(size), b""
+        try:
+            with sandbox.cpu_time_limit(cpu_s, system_time=True):
+                message, document = extract(name, data)
+        except InvalidData as error:
+            message = str(error)
+        except MemoryError:
+            message = f"it needs more than {memory_bytes >> 20} MiB of memory"
+        except Exception as error:  # The libraries raise all kinds. The parent shows it.
+            message = f"it is damaged, or not what its extension says ({str(error)[:100]})"
+        sys.stdout.buffer.write(b"%b\n%b\n" % (json.dumps(message).encode(), document))
+        sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    main(float(sys.argv[1]), int(sys.argv[2]))

@@ -1,0 +1,98 @@
+"""Extracts the text of a PDF with PDFium, and recovers paragraphs and headings from its layout and outline."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import pairwise
+from typing import NamedTuple
+
+import pypdfium2
+from pypdfium2 import raw
+
+from dcnr.data.documents.passages import BREAK, Block, Extracted
+from dcnr.errors import InvalidData
+
+PAGES = 2000
+_LINE = re.compile(r"\S[^\r\n\ufffe]*(?<=\S)\ufffe?")
+"""A line of a page's text. PDFium writes U+FFFE for a hyphen at the end of a line, and no line break."""
+_JOINT = re.compile(r"(?<=\ufffe)\n|(?<=[\u2e80-\ua4cf\uff00-\uff60])\n(?=[\u2e80-\ua4cf\uff00-\uff60])")
+"""A line break that stands for no space: after a hyphen, or within Chinese or Japanese."""
+
+
+class _Line(NamedTuple):
+    text: str
+    size: int
+    right: float
+    bottom: float
+    """Height above the page's lower edge, in points like the others."""
+
+
+def read_pdf(data: bytes) -> Extracted:
+    try:
+        document = pypdfium2.PdfDocument(data)
+    except pypdfium2.PdfiumError as error:
+        if error.err_code in (raw.FPDF_ERR_PASSWORD, raw.FPDF_ERR_SECURITY):
+            raise InvalidData("it is encrypted: save it without a password") from error
+        raise
+    if len(document) > PAGES:
+        raise InvalidData(f"it has {len(document):,} pages, expected at most {PAGES:,}: divide it")
+    pages = [list(_lines(page)) for page in document]
+    if not (lines := [line for page in pages for line in page]):
+        raise InvalidData("it has no text, like a scan: run text recognition (OCR) on it first")
+    by_size = sorted(size for line in lines for size in [line.size] * (1 + len(line.text) // 20))
+    body, sizes = by_size[len(by_size) // 2], set(by_size)
+    outline = {one.get_title().strip(): one.level + 1 for one in document.get_toc()}
+    # With automatic hyphenation, many of the words that end a line in a hyphen occur elsewhere without it.
+    whole = "\n".join(line.text for line in lines)
+    words, broken = set(re.findall(r"\w+", whole)), re.findall(r"\b(\w+)\ufffe\n(\w+)", whole)
+    hyphen = "" if sum(head + tail in words for head, tail in broken) > len(broken) / 4 else "-"
+    margins = Counter(_margin(line, n) for n, page in enumerate(pages, 1) for line in {*page[:1], *page[-1:]})
+    blocks = []
+    for number, page in enumerate(pages, 1):
+        running = [one for one in page[:1] + page[-1:] if margins[_margin(one, number)] > max(2, len(pages) / 2)]
+        page = [one for one in page if one not in running or one.size > body] or page
+        for text, size in _paragraphs(page):
+            text = _JOINT.sub("", text).replace("\n", " ").replace("\ufffe", hyphen).lstrip("•◦▪ ")
+            depth = 0 if size > body else outline.get(text, 0)
+            level = 1 + sum(other > size for other in sizes) + depth if size > body or depth else 0
+            blocks.append(Block(text, level, number))
+        if not page or min(one.bottom for one in page) > document.get_page_size(number - 1)[1] / 4:
+            blocks.append(BREAK)
+    note = f"{empty} of its {len(pages)} pages have no text" if (empty := pages.count([])) else ""
+    return Extracted(blocks, document.get_metadata_value("Title"), note)
+
+
+def _margin(line: _Line, page: int) -> str:
+    """Returns what a running header or footer has in common on all pages."""
+    return "" if line.text.isdecimal() else line.text.replace(str(page), "", 1)
+
+
+def _lines(page: pypdfium2.PdfPage) -> Iterator[_Line]:
+    with closing(page):  # It closes its text, too.
+        text, matrix = page.get_textpage(), raw.FS_MATRIX()
+        characters = text.get_text_range()
+        for line in _LINE.finditer(characters):
+            # The first or last character may be a bullet or a footnote mark, with another size.
+            probes = [min(at, text.count_chars() - 1) for at in (line.start(), sum(line.span()) // 2, line.end() - 1)]
+            raw.FPDFText_GetMatrix(text, probes[0], matrix)
+            size = sorted(raw.FPDFText_GetFontSize(text, at) for at in probes)[1] * math.hypot(matrix.c, matrix.d)
+            first, last = (text.get_charbox(at, loose=True) for at in probes[::2])
+            yield _Line(line[0], round(size), last[2], min(first[1], last[1]))
+
+
+def _paragraphs(lines: list[_Line]) -> Iterator[tuple[str, int]]:
+    """Yields text and font size of a page's paragraphs. One ends where the size changes, a gap follows, or the next word would have fit."""
+    gaps = [(one.bottom - following.bottom) / (one.size or 1) for one, following in pairwise(lines)]
+    usual, start = min((gap for gap in gaps if gap > 0.9), default=0), 0
+    for index, line in enumerate(lines):
+        if index < len(gaps) and (following := lines[index + 1]).size == line.size:
+            word = len(re.split(r"[\s\u2e80-\uffff]", following.text)[0]) + 2
+            room = max(one.right for one in lines[max(index - 3, 0) : index + 4]) - line.right
+            if gaps[index] < 1.25 * usual and room < 0.7 * word * line.size:
+                continue
+        yield "\n".join(one.text for one in lines[start : index + 1]), line.size
+        start = index + 1
