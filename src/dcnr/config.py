@@ -258,6 +258,8 @@ class Limits:
     """Deepest nesting of a request body. JSON schemas need about 20 levels, and Python's recursion ends near 1,000."""
     http_body_bytes: int = 4 << 20
     """Largest request to a gateway: 64 prompts of 2,000 tokens as numbers take 1 MB."""
+    document_upload_bytes: int = 25 << 20
+    """Largest document that a person can upload to a gateway: a PDF with pictures."""
     http_answers: int = 128
     """Most completions in one request to a gateway: as many as OpenAI allows."""
     http_stop_texts: int = 16

@@ -18,6 +18,7 @@ from dcnr.gateway import (
     completions,
     contributions,
     dashboard,
+    documents,
     models,
     monitoring,
     responses_api,
@@ -41,6 +42,7 @@ def application(
     watched: NetworkState | None = None,
     people: People | None = None,
     default_model: str = "",
+    read_document: documents.ReadDocument | None = None,
 ) -> Starlette:
     """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
 
@@ -55,6 +57,7 @@ def application(
     ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *search.ROUTES]
+        personal += documents.routes(read_document) if read_document else ()
     routes = [*personal, *monitoring.ROUTES]
     if watched is not None:
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]

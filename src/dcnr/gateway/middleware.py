@@ -25,6 +25,9 @@ from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
 
+_DOCUMENT_UPLOAD = "/api/v1/documents/upload"
+_UPLOADS_OPEN, _UPLOAD_S = 4, 300.0
+"""Number of documents that are in memory at once, and the time in which one must arrive: 25 MiB at 0.7 Mbit/s."""
 _FORWARDING = (
     "forwarded",
     "x-forwarded",
@@ -160,8 +163,14 @@ class RequestGuard:
         """
         self._personal, self._keys = personal, keys
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
-        self._open: Counter[bool] = Counter()
-        """Number of open HTTP requests, by whether they are authorized. Each kind has its own limit, so visitors cannot crowd out members."""
+        self._upload_limits = replace(
+            limits,
+            http_body_bytes=limits.document_upload_bytes,
+            http_requests=_UPLOADS_OPEN,
+            request_timeout_s=_UPLOAD_S,
+        )
+        self._open: Counter[tuple[bool, bool]] = Counter()
+        """Number of open HTTP requests, by whether they are authorized, and uploads. Each kind has its own limit, so visitors cannot crowd out members."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:
@@ -176,15 +185,17 @@ class RequestGuard:
         except DCNRError as error:
             refused, caller = refusal(error), None
         keyed = refused is None and (not access.needs_key(headers) or "authorization" in headers)
-        self._open[keyed] += 1
+        upload = keyed and scope["path"] == _DOCUMENT_UPLOAD
+        limits = self._upload_limits if upload else self._limits
+        self._open[keyed, upload] += 1
         self._metrics.open.inc()
         try:
-            refused = refused or self._over_limit(headers, keyed)
+            refused = refused or self._over_limit(headers, limits, keyed, upload)
             if refused is None:
                 same_origin = self._access.is_same_origin(headers)
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 # Otherwise visitors could fill all slots with bodies that never arrive.
-                content = await self._read(receive) if keyed else b""
+                content = await self._read(receive, limits) if keyed else b""
                 if content is None:
                     return
                 if isinstance(content, bytes):
@@ -194,7 +205,7 @@ class RequestGuard:
             await refused(scope, receive, response)
         finally:
             admission.close()
-            self._open[keyed] -= 1
+            self._open[keyed, upload] -= 1
             self._metrics.open.dec()
             path = self._metrics.known(scope["path"])
             self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
@@ -222,33 +233,33 @@ class RequestGuard:
             raise Refused(f"a personal key does not reach {scope['path'][:100]!r}. {path_advice(scope['path'])}")
         return None, caller
 
-    def _over_limit(self, headers: Headers, keyed: bool) -> Response | None:
-        most = self._limits.http_requests if keyed else self._limits.http_visitor_requests
-        if self._open[keyed] > most:
+    def _over_limit(self, headers: Headers, limits: Limits, keyed: bool, upload: bool) -> Response | None:
+        most = limits.http_requests if keyed else limits.http_visitor_requests
+        if self._open[keyed, upload] > most:
             return refusal(NoCapacity(f"{most} requests are open already: try again later"))
         length = headers.get("content-length", "0")
-        return self._too_large() if length.isdecimal() and int(length) > self._limits.http_body_bytes else None
+        return self._too_large(limits) if length.isdecimal() and int(length) > limits.http_body_bytes else None
 
-    def _too_large(self) -> Response:
-        message = f"the body has more than {self._limits.http_body_bytes:,} bytes"
+    def _too_large(self, limits: Limits) -> Response:
+        message = f"the body has more than {limits.http_body_bytes:,} bytes"
         return JSONResponse(body(message, "invalid_request_error"), 413)
 
-    async def _read(self, receive: Receive) -> bytes | Response | None:
+    async def _read(self, receive: Receive, limits: Limits) -> bytes | Response | None:
         """Reads the request's body. Returns it, a refusal, or ``None`` if the client has disconnected."""
         parts = bytearray()
         try:
-            async with asyncio.timeout(self._limits.request_timeout_s):
+            async with asyncio.timeout(limits.request_timeout_s):
                 while True:
                     message = await receive()
                     if message["type"] == "http.disconnect":
                         return None
                     parts += message.get("body", b"")
-                    if len(parts) > self._limits.http_body_bytes:
-                        return self._too_large()
+                    if len(parts) > limits.http_body_bytes:
+                        return self._too_large(limits)
                     if not message.get("more_body", False):
                         return bytes(parts)
         except TimeoutError:
-            why = f"the body did not arrive within {self._limits.request_timeout_s:g} s"
+            why = f"the body did not arrive within {limits.request_timeout_s:g} s"
             return JSONResponse(body(why, "invalid_request_error"), 408)
 
     async def _run_app(self, scope: Scope, content: bytes, receive: Receive, response: _TrackedSend) -> None:

@@ -85,6 +85,7 @@ async def serve_gateway(
     """Serves until ``stopping`` is set, and closes ``client``. Personal links name this gateway when ``announcing`` is set. ``signals``:
     the gateway is its process's only role, so it handles signals and reports to a supervising parent."""
     from dcnr.client.dashboard.watch import DashboardFeed
+    from dcnr.data.documents.reader import read_upload
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
@@ -112,7 +113,8 @@ async def serve_gateway(
             await models.keep_loaded(model)
         local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)
-        server = server_of(application(models, access, watched=watch, people=people, default_model=model), tls=tls)
+        app = application(models, access, watched=watch, people=people, default_model=model, read_document=read_upload)
+        server = server_of(app, tls=tls)
 
         def end(number: int) -> None:
             watch.end()  # Dashboards would stay connected for ever.

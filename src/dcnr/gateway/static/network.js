@@ -6,6 +6,7 @@ import { Banner, Card, Empty, Failure, Header } from "./parts.js";
 import { OtherGateways, useOutage } from "./standbys.js";
 import { Chat } from "./views/chat.js";
 import { Datasets } from "./views/datasets.js";
+import { Documents } from "./views/documents.js";
 import { Events } from "./views/events.js";
 import { Examples } from "./views/examples.js";
 import { Machines } from "./views/machines.js";
@@ -33,6 +34,7 @@ function LiveTotals() {
 // Title and view by route, in the order of the navigation. The first one is the default.
 const FOR_PEOPLE = {
   chat: ["Chat", personal(Chat, { anybody: true, wide: true })],
+  documents: ["Documents", personal(Documents, { anybody: true })],
   examples: ["Examples", personal(Examples)],
   review: ["Review", personal(Review)],
   vote: ["Vote", personal(Vote, { anybody: true })],

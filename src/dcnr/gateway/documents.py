@@ -1,0 +1,37 @@
+"""The endpoints that list the community's documents, and that take a person's upload."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from typing import Any
+
+from starlette.requests import Request
+from starlette.routing import Route
+
+from dcnr.gateway.contributions import key_of, people_of, route
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import gateway_of
+from dcnr.people.document_calls import list_documents
+from dcnr.people.documents import DocumentText
+from dcnr.protocol import messages as m
+
+ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
+"""Reads a file in a sandbox, given its name and content. Returns its document, and a note on doubts."""
+
+
+def routes(read: ReadDocument) -> tuple[Route, ...]:
+    reading = asyncio.Lock()
+
+    async def listing(request: Request, fields: Fields) -> dict[str, Any]:
+        listed = await list_documents(people_of(request).calls)
+        return asdict(listed) | {"upload_bytes": gateway_of(request).limits.document_upload_bytes}
+
+    async def upload(request: Request, fields: Fields) -> dict[str, Any]:
+        async with reading:
+            document, note = await read(request.query_params.get("name", "").rpartition("/")[2], await request.body())
+        message = m.UploadDocument(key=key_of(request), text=document.to_bytes())
+        return await people_of(request).calls.document(message) | {"note": note}
+
+    return route("documents", listing), route("documents/upload", upload, post="application/octet-stream")

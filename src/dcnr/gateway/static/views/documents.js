@@ -1,0 +1,70 @@
+// The community's documents: a search, the list, and the upload.
+import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { ask, key, send, useAction } from "../live.js";
+import { Card, Empty, Failure, useSome } from "../parts.js";
+import { Sources } from "../sources.js";
+import { bytes, count, moment, number, sentence } from "../words.js";
+
+function Searching() {
+  const [found, setFound] = useState(null);
+  const [search, { busy, error }] = useAction(async (query) => setFound(await send("api/v1/search", { query, limit: 5 })));
+  return html`
+    <${Card} title="Search the documents">
+      <form class="composer" onSubmit=${(event) => (event.preventDefault(), search(event.target.elements.query.value))}>
+        <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required /><button disabled=${busy}>Search</button>
+      </form>
+      <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
+      <p role="status">${found?.indexing ? "New documents are still being indexed." : found?.sources.length === 0 && "No passage fits."}</p>
+    <//>`;
+}
+
+function Upload({ me, list, onUploaded }) {
+  const [said, setSaid] = useState("");
+  const [upload, { busy, error }] = useAction(async (form) => {
+    const [file] = form.elements.file.files;
+    setSaid("");
+    if (file.size > list.upload_bytes) throw new Error(`the file has ${bytes(file.size)}, and at most ${bytes(list.upload_bytes)} are possible`);
+    const reply = await (await ask(`api/v1/documents/upload?name=${encodeURIComponent(file.name)}`, { body: file })).json();
+    setSaid(`${file.name} ${reply.new ? { pending: "waits for review" }[reply.status] ?? "was added" : `was uploaded before, and is ${reply.status}`}. ${sentence(reply.note)}`);
+    form.reset(), onUploaded();
+  });
+  return html`
+    <${Card} title="Upload a document">
+      <ul class="audience">
+        <li><b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, also everybody with a key or personal link${list.trusted_only ? "" : ", and every machine that has joined"}. There are no permissions per document.</li>
+        <li><b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they compute an answer${list.trusted_only ? ", which only trusted machines do" : ""}.</li>
+        <li><b>You can withdraw it</b> under Examples. That deletes its text, except for passages that a training dataset already has.</li>
+      </ul>
+      <form class="column" onSubmit=${(event) => (event.preventDefault(), upload(event.target))}>
+        <label class="field">Text, Markdown, HTML, PDF or DOCX of up to ${bytes(list.upload_bytes)}<input name="file" type="file" required /></label>
+        <button class="start" disabled=${busy}>${busy ? "Uploading…" : me.approvals ? "Upload for review" : "Upload"}</button>
+      </form>
+      <${Failure} error=${error} /><p role="status">${said}</p>
+    <//>`;
+}
+
+export function Documents({ me }) {
+  const [list, setList] = useState(null);
+  const [said, setSaid] = useState("");
+  const [load, loading] = useAction(async () => setList(await send("api/v1/documents")));
+  const [remove, { busy, error }] = useAction(async ({ id, name }) => {
+    if (!confirm(`Remove ${name}? Its text is deleted.`)) return;
+    const { datasets } = await send("api/v1/moderation", { submission: id, action: "delete" });
+    setSaid(`${name} was removed.${datasets.length ? ` These datasets still hold some of its text: ${datasets.join(", ")}.` : ""}`);
+    await load();
+  });
+  useEffect(() => void load(), []);
+  const [shown, more] = useSome([...(list?.documents ?? [])].reverse(), 20);
+  return html`
+    <${Searching} />
+    <${Card} title="Documents${shown.length ? ` (${number(list.documents.length)})` : ""}">
+      <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
+      ${!shown.length && html`<${Empty}>${list ? "There are none yet." : "Loading…"}<//>`}
+      ${shown.map((one) => html`
+        <div key=${one.id} class="submission row">
+          <p><bdi>${one.name}</bdi><br /><span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span></p>
+          ${!key.isPersonal() && html`<button class="quiet" aria-label="Remove ${one.name}" disabled=${busy} onClick=${() => remove(one)}>Remove</button>`}
+        </div>`)}${more}
+    <//>
+    ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onUploaded=${load} />`}`;
+}
