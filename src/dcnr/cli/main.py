@@ -21,6 +21,7 @@ from dcnr.cli import (
     completion,
     config,
     data,
+    documents,
     evaluate,
     events,
     explain,
@@ -66,6 +67,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
     "Run inference": {
         "chat": chat.chat,
+        "documents": documents.app,
         "serve": serve.serve,
         "generate": generate.generate,
         "eval": evaluate.evaluate,

@@ -20,9 +20,9 @@ def progress_bar(*, in_bytes: bool = True) -> Iterator[Callable[[str, int, int],
     amounts = (
         (progress.DownloadColumn(), progress.TransferSpeedColumn()) if in_bytes else (progress.TaskProgressColumn(),)
     )
-    columns = (progress.BarColumn(), *amounts)
     label, console = progress.TextColumn("{task.description}", markup=False), Console(stderr=True, highlight=False)
-    with progress.Progress(label, *columns, progress.TimeRemainingColumn(), console=console, transient=True) as bar:
+    columns = (label, progress.BarColumn(), *amounts, progress.TimeRemainingColumn())
+    with progress.Progress(*columns, console=console, transient=True, redirect_stdout=sys.stdout.isatty()) as bar:
         tasks: dict[str, progress.TaskID] = {}
 
         def show(doing: str, done: int, total: int) -> None:

@@ -1,0 +1,162 @@
+"""``dcnr documents``: the files from which the model answers with citations."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dcnr.cli.connection import find_network, open_client
+from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.mirror import tell_mirrored
+from dcnr.cli.show.output import moment, print_json, print_result, print_table, size, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.errors import InvalidData, UnknownName
+from dcnr.roles.state import state_folder
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
+    from dcnr.protocol.messages import DocumentInfo
+
+app = typer.Typer(help="Manage the documents that the model answers from.", no_args_is_help=True)
+
+
+@app.command("add")
+def add(
+    paths: Annotated[list[Path], typer.Argument(exists=True, help="Text, Markdown, HTML, PDF or DOCX, or folders.")],
+    prune: Annotated[bool, typer.Option("--prune", help="Remove the documents whose files have vanished.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Add files and folders, or what has changed in them. Everybody who uses the model can read them."""
+    import asyncio
+
+    from dcnr.data.documents.folders import Origins
+    from dcnr.data.documents.reader import FORMATS, Reader, read_bytes
+
+    paths, reader, counts = [Path(os.path.abspath(path)) for path in paths], Reader(), Counter[str]()
+
+    def report(name: str, result: str, note: str = "") -> None:
+        counts[result] += 1
+        if json or result != "unchanged":
+            line = f"{result:9} {name}{note and ': '}{note}"
+            print_result(json, {"name": name, "result": result, "note": note}, line)
+
+    with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
+        stored = {one.name: one for one in net.documents() if not one.uploaded}
+        hashes = {name: one.source_sha256 for name, one in stored.items()}
+        origins = Origins(state_folder() / "documents.json", stored)
+        files = {name: file for path in paths for name, file in origins.named(path)}
+        origins.save()
+        try:
+            for done, (name, path) in enumerate(files.items()):
+                if progress:
+                    progress("Reading", done, len(files))
+                try:
+                    if path.suffix.lower() not in FORMATS and path not in paths:
+                        report(name, "skipped", "not a supported format")
+                    elif hashlib.sha256(data := read_bytes(path)).hexdigest() == hashes.get(name):
+                        report(name, "unchanged")
+                    else:
+                        document, note = runner.run(reader.read(name, data))
+                        reply = net.add_document(document)
+                        report(name, "replaced" if reply["replaced"] else "added", _holding(reply["datasets"]) or note)
+                except InvalidData as error:
+                    report(name, "failed", str(error))
+        finally:
+            runner.run(reader.aclose())
+        for name in dict.fromkeys(name for path in paths if path.is_dir() for name in origins.vanished(path)):
+            if prune:
+                report(name, "removed", _holding(_delete(net, stored[name])))
+            else:
+                report(name, "vanished", "--prune removes its document")
+    warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
+    if counts["failed"] or not counts.total():
+        raise typer.Exit(1)
+
+
+def _delete(net: Client, document: DocumentInfo) -> list[str]:
+    """Deletes a document, and the index of `dcnr documents search`. Returns the frozen datasets that hold its text."""
+    shutil.rmtree(state_folder() / "search", ignore_errors=True)
+    return list(net.moderate(document.id, "delete")["datasets"])
+
+
+def _holding(datasets: Iterable[str]) -> str:
+    return (names := ", ".join(datasets)) and f"frozen datasets still hold its text: {names}"
+
+
+@app.command("list")
+def list_documents(network: NetworkOption = None, json: JsonOption = False) -> None:
+    """List the approved documents."""
+    with open_client(network) as net:
+        documents = net.documents()
+    if json:
+        print_json(*map(asdict, documents))
+    elif documents:
+        rows = ((one.number, one.name, one.passages, size(one.size_bytes), moment(one.unix_s)) for one in documents)
+        print_table(("number", "name", "passages", "text", "added"), rows)
+    else:
+        warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
+
+
+@app.command("remove")
+def remove(
+    names: Annotated[list[str], typer.Argument(help="Numbers, names or folders, as `dcnr documents list` shows them.")],
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Delete documents. Names the frozen datasets that still hold some of their text."""
+    with open_client(network) as net:
+        documents = net.documents()
+        for one in dict.fromkeys(one for name in names for one in _meant(name, documents)):
+            note = _holding(datasets := _delete(net, one))
+            print_result(json, {"name": one.name, "datasets": datasets}, f"removed {one.name}{note and ': '}{note}")
+        tell_mirrored(net, "people")
+
+
+def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo]:
+    name = Path(given).as_posix()
+    numbered = [one for one in documents if given in (str(one.number), one.id)]
+    inside = [one for one in documents if one.name.startswith(f"{name}/")]
+    named = [one for one in documents if one.name == name] or [
+        one for one in documents if one.name.endswith(f"/{name}")
+    ]
+    if len(numbered) + len(named) + bool(inside) != 1:
+        found = ", ".join(f"{one.number} ({one.name})" for one in (*numbered, *named, *inside[:1])) or "none"
+        raise UnknownName(f"{given}: expected one document or folder of `dcnr documents list`, found {found}")
+    return numbered or named or inside
+
+
+@app.command("search")
+def search(
+    words: Annotated[list[str], typer.Argument(help="A question, or some words.")],
+    limit: Annotated[int, typer.Option("--limit", min=1, help="The most passages to show.")] = 3,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Show the passages that the model would get for a question."""
+    import asyncio
+
+    from dcnr.retrieval.library import Library
+    from dcnr.roles.client import connect_async
+
+    async def show() -> None:
+        async with connect_async(find_network(network)) as client:
+            count, library = len(await client.documents()), Library(client, state_folder() / "search")
+            await library.refresh(wait=True)
+            sources = await library.search(" ".join(words), limit)
+        for number, source in enumerate(sources, 1):
+            one = source.passage
+            place = ", ".join(filter(None, (source.name, one.heading, one.page and f"page {one.page}")))
+            print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{one.text}\n")
+        if not sources:
+            warn(f"No passage of the {count:,} documents fits.")
+
+    asyncio.run(show())

@@ -1,0 +1,132 @@
+"""``dcnr documents`` and the page of documents, with a real orchestrator and gateway."""
+
+import asyncio
+import io
+import json
+
+import aiohttp
+import pytest
+from typer.testing import CliRunner
+
+from dcnr.cli.gateway import KEYS
+from dcnr.cli.main import app
+from dcnr.config import LIMITS
+from dcnr.data.documents.reader import Reader
+from dcnr.runtime.supervisor import LocalNetwork
+from tests.dashboard.browser import browser, shows
+from tests.data.document_files import lines, pdf, scan, stream
+
+
+@pytest.fixture(scope="module")
+def local(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("documents") / "network"
+    with LocalNetwork(folder, 0, community=True, gateway=("--listen", "127.0.0.1:0")) as network:
+        yield network
+
+
+@pytest.fixture
+def run(local, tmp_path, monkeypatch):
+    monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
+
+    def invoke(*words, code=0):
+        done = CliRunner().invoke(app, list(map(str, words)), env={"DCNR_NETWORK": local.address})
+        assert done.exit_code == code, (done.output, done.exception)
+        return list(map(json.loads, done.stdout.splitlines())) if "--json" in words else done.output
+
+    yield invoke
+    for one in invoke("documents", "list", "--json"):
+        invoke("documents", "remove", one["number"])
+
+
+def write(folder, files):
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    return folder
+
+
+def added(run, *words, code=0):
+    return {one["name"]: one["result"] for one in run("documents", "add", *words, "--json", code=code)}
+
+
+def test_a_folder_is_added_searched_updated_and_pruned(run, local, tmp_path, monkeypatch):
+    files = {"FEES.MD": "# Fees\nPupils pay thirty.", "old/boats.pdf": pdf("", lines("Canoes lie in the shed."))}
+    unread = {"a scan.pdf": scan(), "photo.jpg": b"", ".git/a.txt": "hidden", "~$lock.docx": "lock"}
+    club = write(tmp_path / "club", files | unread | {"a\x1b[2J.txt": "Dogs \x1b[2Jbark."})
+    output = run("documents", "add", club, code=1)
+    assert "club/a scan.pdf: it has no text, like a scan" in output
+    assert "3 added, 1 failed, 1 skipped" in output
+    assert "[1] club/old/boats.pdf, page 2\nCanoes lie in the shed." in run("documents", "search", "canoe")
+    assert "\x1b" not in output + run("documents", "list") + run("documents", "search", "dogs")
+
+    for name in ("a scan.pdf", "photo.jpg", "old/boats.pdf"):
+        (club / name).unlink()
+    write(club, {"FEES.MD": "# Fees\nPupils pay forty."})
+    expected = {"club/FEES.MD": "replaced", "club/a[2J.txt": "unchanged", "club/old/boats.pdf": "vanished"}
+    assert added(run, club) == expected
+    assert [one["text"] for one in run("documents", "search", "pupils", "--json")] == ["Pupils pay forty."]
+    monkeypatch.delattr(Reader, "read")  # Unchanged files are not parsed.
+    assert added(run, club, "--prune") == expected | {"club/FEES.MD": "unchanged", "club/old/boats.pdf": "removed"}
+    assert not [file for file in tmp_path.rglob("*") if file.is_file() and b"Canoes" in file.read_bytes()]
+    assert "No passage of the 2 documents fits" in run("documents", "search", "canoe")
+
+
+def test_files_with_one_name_do_not_replace_each_other(run, tmp_path):
+    write(tmp_path, {"2025/minutes/README.md": "One", "2026/minutes/README.md": "Two", "notes/README.md": "Three"})
+    assert added(run, tmp_path / "notes/README.md") == {"README.md": "added"}
+    assert added(run, tmp_path / "2025/minutes") == {"minutes/README.md": "added"}
+    assert added(run, tmp_path / "2026/minutes", "--prune") == {"2026/minutes/README.md": "added"}
+    assert added(run, tmp_path / "notes", "--prune") == {"README.md": "unchanged"}
+
+    run("documents", "remove", "README.md", "missing", code=2)
+    assert len(run("documents", "list", "--json")) == 3
+    assert run("documents", "remove", "README.md", "--json") == [{"name": "README.md", "datasets": []}]
+    assert "2026/minutes/README.md" in run("documents", "remove", "README.md", code=2)
+    run("documents", "remove", "2026/")
+    assert [one["name"] for one in run("documents", "list", "--json")] == ["minutes/README.md"]
+
+
+async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run):
+    (ana,) = await asyncio.to_thread(run, "people", "add", "Ana", "--json")
+    headers = {"Authorization": f"Bearer {ana['key']}", "Content-Type": "application/octet-stream"}
+
+    async def upload(data):
+        async with session.post("api/v1/documents/upload?name=a/big.pdf", data=io.BytesIO(data)) as response:
+            return response.status, await response.json()
+
+    async with aiohttp.ClientSession(ana["base_url"].removesuffix("v1"), headers=headers) as session:
+        status, reply = await upload(pdf(lines("Oars are oiled."), objects=[stream("x" * 20_000_000)]))
+        assert (status, reply["status"]) == (200, "pending")
+        status, reply = await upload(scan())
+        assert (status, "like a scan" in reply["error"]["message"]) == (400, True)
+        assert (await upload(bytes(LIMITS.document_upload_bytes + 1)))[0] == 413
+    assert await asyncio.to_thread(run, "documents", "list", "--json") == []
+
+
+@pytest.mark.trial(long=True)
+async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, tmp_path):
+    write(tmp_path, {"<b>fees.md": "# Fees\nPupils pay `<i>thirty</i>`.", "oars.txt": "Oars.", "scan.pdf": scan()})
+    await asyncio.to_thread(run, "documents", "add", tmp_path / "<b>fees.md")
+    (ben,) = await asyncio.to_thread(run, "people", "add", "Ben", "--json")
+    async with browser(viewport={"width": 360, "height": 740}) as page:
+        await page.goto(ben["link"])
+        await page.locator(".who", has_text="Ben").wait_for()
+        await page.goto(f"{page.url}#/documents")
+        await shows(page, "<b>fees.md", "no permissions per document")
+        assert await page.get_by_role("button", name="Remove").count() == 0
+        await page.get_by_label("Question or words").fill("What do pupils pay?")
+        await page.keyboard.press("Enter")
+        await shows(page, "Pupils pay <i>thirty</i>.")
+        for name, said in (("scan.pdf", "like a scan"), ("oars.txt", "oars.txt waits for review")):
+            await page.locator("input[type=file]").set_input_files(tmp_path / name)
+            await page.get_by_role("button", name="Upload for review").click()
+            await shows(page, said)
+        assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        await page.goto(
+            f"{ben['base_url'].removesuffix('v1')}#key={(local.gateways[0].home / KEYS).read_text().split()[-1]}"
+        )
+        await page.locator(".pulse").wait_for()
+        await page.goto(f"{page.url}#/documents")
+        page.once("dialog", lambda dialog: dialog.accept())
+        await page.get_by_role("button", name="Remove <b>fees.md").click()
+        await shows(page, "<b>fees.md was removed", "There are none yet")
