@@ -31,7 +31,7 @@ WIDTH = 15
 
 def charter_values(charter: Charter) -> dict[str, Any]:
     optional = {"approvals": charter.approvals, "vote": charter.vote, "trusted_documents": charter.trusted_documents}
-    return optional | json.loads(charter.to_bytes())
+    return {**optional, **json.loads(charter.to_bytes())}
 
 
 def print_charter(draft: Draft) -> None:

@@ -1,0 +1,73 @@
+"""A real gateway answers from documents, on a trusted and an untrusted PNode."""
+
+import asyncio
+import json
+from itertools import pairwise
+
+import openai
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.huggingface import read_pretrained
+from dcnr.people.documents import DocumentText, Passage
+from dcnr.runtime.supervisor import LocalNetwork
+from tests import small_qwen3
+from tests.waiting import until
+
+POOL = DocumentText(name="pool", title="", source_sha256="", passages=(Passage(title="", text="The pool opens at 7."),))
+
+
+async def add_document(address):
+    async with dcnr.AsyncClient(address) as net:
+        await net.add_document(POOL)
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(200)
+def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path):
+    options = {"untrusted": {1: ""}, "gateway": ("--listen", "127.0.0.1:0")}
+    with LocalNetwork(tmp_path / "network", 2, 1, **options) as local, dcnr.connect(local.address) as net:
+        trusted, untrusted = (child.peer for child in local.pnodes)
+        net.drain(trusted)
+        net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
+        net.promote("base")
+        asyncio.run(add_document(local.address))
+
+        def run(*words):
+            done = CliRunner().invoke(app, [*words, "--network", local.address])
+            assert done.exit_code == 0, done.output
+            return done.stdout
+
+        person = json.loads(run("people", "add", "Ana", "--json"))
+        key = next(tmp_path.rglob("api-keys")).read_text().strip()  # Unlike a personal key, it has no rate limit.
+        with openai.OpenAI(base_url=person["base_url"], api_key=key, max_retries=0) as client:
+            messages = [{"role": "user", "content": "Pool?"}]
+
+            def ask(model="current+documents"):
+                try:
+                    return client.chat.completions.create(
+                        model=model, messages=messages, max_tokens=2, extra_body={"truncation": "auto"}
+                    )
+                except openai.InternalServerError as error:
+                    return str(error)
+
+            reply = ask()
+            assert (reply.uncertified, len(reply.sources)) == ([untrusted], 1)
+            run("charter", "propose", "--trusted-documents")
+            assert "only untrusted PNodes serve 'current'" in ask()
+            assert ask("current").uncertified == [untrusted]
+            net.drain(trusted, on=False)
+            until(lambda: not isinstance(ask(), str))
+
+            replies = []
+            for number in range(30):
+                replies.append(ask())
+                messages += [{"role": "assistant", "content": str(number)}, messages[0]]
+    assert all(one.sources and not hasattr(one, "uncertified") for one in replies)
+    kept = [(one, later) for one, later in pairwise(replies[1:]) if one.omitted_messages == later.omitted_messages]
+    assert 23 <= len(kept) < 28
+    last_message = replies[0].usage.prompt_tokens  # With its passage.
+    for one, later in kept:
+        assert later.usage.prompt_tokens_details.cached_tokens >= one.usage.prompt_tokens - last_message > 0
