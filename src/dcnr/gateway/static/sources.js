@@ -18,8 +18,8 @@ async function loadWanted() {
   wanted.clear();
   while (missing.length) {
     const ids = missing.splice(0, IDS_PER_REQUEST);
-    const { sources } = await send(`api/v1/passages?ids=${encodeURIComponent(ids)}`);
-    ids.forEach((id, at) => known.set(id, sources[at]));
+    const { sources, indexing } = await send(`api/v1/passages?ids=${encodeURIComponent(ids)}`);
+    ids.forEach((id, at) => (sources[at] || !indexing) && known.set(id, sources[at])); // While indexing, a missing one may still come.
   }
 }
 
@@ -31,7 +31,7 @@ export function usePassages(ids = []) {
     if (complete) return;
     for (const id of ids) wanted.add(id);
     loading = loading.then(loadWanted).catch(() => {});
-    loading.then(() => setOutcome({ error: ids.some((id) => !known.has(id)) && "the passages could not be loaded: reload the page" }));
+    loading.then(() => setOutcome({ error: ids.some((id) => !known.has(id)) && "the passages are not available now: reload the page later" }));
   }, [String(ids), complete]);
   return complete ? { sources: ids.map((id) => known.get(id)) } : { error };
 }

@@ -1,0 +1,115 @@
+"""Passages, citations and long conversations on the chat page, with a real index and a model that says what the test wants."""
+
+import asyncio
+import json
+from dataclasses import dataclass, field
+
+from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
+from dcnr.protocol import messages as m
+from tests.dashboard.browser import shows
+from tests.dashboard.test_conversations import chat_page
+from tests.gateway.serving import Model
+from tests.gateway.test_people import Orchestrator
+from tests.retrieval.store import CLUB, Store
+
+SAUNA = "The sauna <img src=x onerror=alert(1)> **opens** at 9."
+ANSWER = (
+    "a [1], b [1, 2], c [2][1], d [7], e [0], f [1, 7], `g [1]`, h [1](https://example.org), i [[2]](https://example.org), "
+    'j <button class="citation" value="1">x</button> [site](https://example.org)\n\n```\nk [1]\n```\n\n[7]: https://example.org'
+)
+
+
+@dataclass
+class Club(Orchestrator):
+    """Has documents, and accepts examples as an orchestrator would."""
+
+    store: Store = field(default_factory=lambda: Store(**CLUB))
+    examples: list = field(default_factory=list)
+
+    async def expect(self, message, kind):
+        about_documents = isinstance(message, m.ListDocuments | m.ReadDocuments)
+        return await (self.store if about_documents else super()).expect(message, kind)
+
+    async def document(self, message):
+        if not isinstance(message, m.SubmitExamples):
+            return await super().document(message)
+        self.examples += map(RatedExample.from_bytes, message.examples)
+        return {"new": 1, "submissions": [f"{len(self.examples):064}"]}
+
+
+async def submit(tab):
+    box = await tab.page.get_by_role("button", name="Submit").bounding_box()
+    assert 0 < box["y"] < 740 - box["height"]
+    await tab.press("Submit")
+    await tab.page.locator("dialog").wait_for(state="detached")
+
+
+async def cites(tab, model, club):
+    page = tab.page
+    await page.get_by_label("Your message").fill("When does the sauna open?")
+    await tab.press("Send")
+    await shows(page, "Waiting for the answer", "Spa · Hours")
+    await model.computes(1)
+    model.go_on.set()
+    await page.get_by_role("button", name="Retry").wait_for()
+    model.says = ANSWER
+    await tab.press("Retry")
+    await page.get_by_role("button", name="Copy the code").wait_for()
+    assert "".join(await page.locator(".markdown .citation").all_inner_texts()) == "[1][1][2][2][1][1][1][2]"
+    assert set(await page.locator(".markdown a").all_inner_texts()) == {"site", "https://example.org"}
+    await shows(page, "d [7], e [0], f [1][7], g [1], h [1] (https://example.org)", "[7]: https://example.org")
+    prompt = bytes(model.asked[-1]["prompt"]).decode()
+    number = prompt[: prompt.index(SAUNA)].rpartition("[")[2][0]
+    await tab.press(f"[{number}]")
+    assert await page.get_by_label("Passage").locator("h2, .passage").all_inner_texts() == ["Spa · Hours", SAUNA]
+    await tab.press("Close")
+
+    await tab.press("Bad")
+    await submit(tab)
+    await tab.press("Write a better one")
+    await page.locator("dialog details[open]").get_by_text(SAUNA).wait_for()
+    await page.get_by_label("Better answer").fill(f"At 9 [{number}].")
+    await submit(tab)
+    bad, better = club.examples
+    assert (better.corrects, better.passages) == (f"{1:064}", bad.passages)
+    stored = await page.evaluate("JSON.stringify(localStorage)")
+    assert all(one in stored for one in bad.passages)
+    assert "**opens**" not in stored
+
+    del club.store.documents["spa"]
+    await page.reload()
+    await shows(page, f"[{number}] This passage was removed", "At 9")
+    assert await page.locator(".citation").count() == 0
+
+
+async def goes_on_beyond_the_context(tab, model, club):
+    page, model.says = tab.page, "Yes."
+    await tab.press("New chat")
+    await tab.say("Xylophone?")
+    await shows(page, "Nothing in the documents fits")
+    await page.get_by_label("Use the documents").uncheck()
+    await tab.press("Settings")
+    await page.get_by_label("System prompt").fill("Be brief.")
+    for number in range(5):
+        await tab.say(f"Pool {number} " + "é" * 6000)
+    assert await page.locator(".sources").count() == 0
+    prompt = bytes(model.asked[-1]["prompt"]).decode()
+    seen = [number for number in range(5) if f"Pool {number}" in prompt]
+    assert (await page.locator(".forgotten + .user").inner_text()).startswith(f"Pool {seen[0]} ")
+    await shows(page, f"no longer sees the first {2 + 2 * seen[0]} messages")
+    await tab.press("Good")
+    await page.get_by_label("Include the earlier messages").check()
+    await submit(tab)
+    sent = [one["content"][:6] for one in club.examples[-1].prompt]
+    assert len(json.dumps(prompt, ensure_ascii=False).encode()) > EXAMPLE_BYTES
+    assert sent == ["Be bri", "Pool 3", "Yes.", "Pool 4"]
+
+
+async def test_answers_cite_their_passages_and_a_long_conversation_goes_on():
+    model, club = Model(says="", context=56_000, piece_tokens=50, go_on=asyncio.Event()), Club()
+    club.store.add("spa", SAUNA, title="Spa", heading="Hours")
+    club.store.add("towels", "The sauna opens with towels.")
+    async with chat_page(model, club, viewport={"width": 360, "height": 740}) as tab:
+        await tab.page.get_by_label("Use the documents").wait_for()
+        await cites(tab, model, club)
+        await goes_on_beyond_the_context(tab, model, club)
