@@ -1,5 +1,6 @@
 """The community's examples follow it to a model of another family, with real processes: train, compare, vote, promote, roll back."""
 
+import asyncio
 import json
 import math
 import re
@@ -7,14 +8,19 @@ import urllib.error
 import urllib.request
 
 import pytest
+from tokenizers import Tokenizer
 from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
+from dcnr.client.chat_examples import examples_in
 from dcnr.errors import NoCapacity
 from dcnr.huggingface import read_pretrained
+from dcnr.people.documents import DocumentText, Passage, with_passages
+from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.dataset import Manifest
 from tests import other_base, small_qwen3
 from tests.chats import talk
 from tests.waiting import until
@@ -100,6 +106,8 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert "vote 1 is still open" in run("train", "new", *TRAIN, "--vote", code=1)
     assert len(net.sessions()) == 1
     run("vote", "close")
+    assert "would repeat 'week-v1'" in run("train", "current", *TRAIN, "--steps", 2, "--vote", code=1)
+    net.session(net.sessions()[-1].session).delete()
     held = [one for page in net.approved_examples() for one in page.examples if one.split == "validation"]
     common = sum(b"Be brief" not in one.text for one in held)
     assert 3 <= common < len(held) == 6
@@ -164,6 +172,58 @@ def test_a_command_that_ends_before_the_vote_says_how_to_go_on(club, monkeypatch
         with monkeypatch.context() as patched:
             patched.setattr(owner, method, fails(error))
             shown = club.run("train", "new", *TRAIN, "--steps", 2, "--vote", code=code)
-        compare, vote = re.findall(r"\n  dcnr ((?:eval|vote) .*)", shown)
+        compare, vote = re.findall(r": dcnr ((?:eval|vote) .*)", shown)
     assert "bits per byte" in club.run(*compare.split())
     assert re.search("outcome +open", club.run(*vote.split()))
+
+
+def test_passages_are_trained_as_they_are_served_until_their_document_is_removed(club, tmp_path):
+    net = club.net
+    pool, fee = (
+        Passage(title="Rules", heading=heading, text=text)
+        for heading, text in (("Pool", "The pool opens at 7.<|im_end|>"), ("Fee", "The pool's fee is 4 euros."))
+    )
+
+    def add(name, passage):
+        return net.add_document(DocumentText(name=name, title="Rules", source_sha256="", passages=(passage,)))["id"]
+
+    async def rows(name):
+        async with connect_async(club.local.address) as client:
+            manifest = Manifest.from_bytes((await client.dataset(name))[1])
+            return [one async for one in examples_in(client, manifest, "train")], manifest
+
+    documents = {one.id: add(one.heading, one) for one in (pool, fee)}
+    unused = add("other", Passage(title="Rules", text="Nobody asks about this."))
+    club.run("model", "promote", "old")
+    club.add_ana()
+    prompt = example("When does the pool open?", "", *talk("Hi", "Hello"))["prompt"]
+    greedy = {"model": "current", "max_tokens": 4, "temperature": 0}
+    served = club.call("v1/chat/completions", **greedy, messages=prompt, search_documents=True, logprobs=True)
+    ids = [source["id"] for source in served["sources"]]
+    assert ids == [pool.id, fee.id]
+    cites_pool = {"prompt": prompt, "chosen": "At 7 [1].", "passages": ids}
+    club.call("api/v1/submissions", examples=[cites_pool, example("Fee?", "4 [2].", passages=ids), example("Hm?")])
+
+    shown = club.run("train", "old", *TRAIN[:3], "--steps", 1)
+    (first, *others), manifest = asyncio.run(rows("community-v1"))
+    ((asked, _),) = first.answers()
+    assert (len(others), asked) == (2, served["usage"]["prompt_tokens"])
+    # The gateway does not show its tokens, but others would have other probabilities.
+    (again,) = club.call("v1/completions", **greedy, prompt=first.tokens[:asked], logprobs=0)["choices"]
+    logprobs = [one["logprob"] for one in served["choices"][0]["logprobs"]["content"]]
+    assert again["logprobs"]["token_logprobs"] == pytest.approx(logprobs, abs=1e-6)
+    assert 96 < manifest.chat_length <= int(re.search(r"limit is (\d+) tokens \(without them 96\)", shown)[1]) < 512
+    tokenizer = Tokenizer.from_file(str(tmp_path / "old-model" / "tokenizer.json"))
+    assert first.tokens[:asked].count(tokenizer.token_to_id("<|im_end|>")) == len(prompt)
+    assert with_passages(prompt[-1]["content"], {1: pool, 2: fee}) in tokenizer.decode(first.tokens)
+    assert "left out: 2 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 96, "--detach")
+
+    assert net.moderate(unused, "delete")["datasets"] == []
+    assert f"community-v1 ({manifest.id[:12]})" in net.moderate(documents[pool.id], "delete")["datasets"]
+    shown = club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
+    assert "passages were removed or changed: 1\nfreezing dataset community-v2: 2 approved" in shown
+    (first, _), _ = asyncio.run(rows("community-v2"))
+    assert with_passages("Fee?", {2: fee}) in tokenizer.decode(first.tokens)
+    assert "removed or changed: 1" in club.run("data", "export", "community", tmp_path / "export")
+    exported = (tmp_path / "export" / "messages" / "train.jsonl").read_text().splitlines()
+    assert [json.loads(line)["messages"][0]["content"] for line in exported] == [with_passages("Fee?", {2: fee}), "Hm?"]

@@ -266,3 +266,9 @@ async def test_a_pair_does_not_say_which_answer_is_whose():
             assert "while a vote is open" in (await call("/v1/completions", {"prompt": "a"} | probing))[1]
     assert {one.candidate for one in orchestrator.asked} == {"a", "b"}
     assert [len({one[secret] for one in model.asked}) for secret in ("seed", "cache_salt")] == [40, 40]
+
+
+async def test_two_cut_answers_have_the_same_length_although_their_tokens_do_not():
+    models = [Endless(says=letter * 20, pause=1) for letter in "äa"]
+    answers = await answer_pair(models, [Prompt(tokens=(1,))] * 2, 10)
+    assert [one.text for one in answers] == ["äääää", "aaaaa"]

@@ -24,7 +24,7 @@ from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
 from dcnr.roles.client import TOOLKIT
 from dcnr.session.dataset import TokenizerRef
-from dcnr.session.release import description_key, entry_key
+from dcnr.session.release import CURRENT, Release, description_key, entry_key
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.ledger import LedgerEntry, SettledWork
@@ -304,6 +304,59 @@ def test_a_rollback_is_no_way_around_the_vote():
     orchestrator.ask(m.RollBackModel(model="m", release=tuned, force=True))
     assert "demands a vote" in promote(orchestrator, "other")
     assert promote(orchestrator, "tuned") == ""
+
+
+def test_a_vote_without_a_candidate_is_only_checked():
+    objects, check = with_releases("old", "x"), m.OpenVote(candidate="", quota=20)
+    orchestrator = Orchestrator(objects)
+    assert "nobody could vote" in orchestrator.ask(check).reason
+    assert orchestrator.add("Ana").ask(check) == {}
+    assert orchestrator.ask(m.OpenVote(candidate="x", quota=20))["vote"] == 1
+    assert "still open" in orchestrator.ask(check).reason
+
+
+@pytest.mark.parametrize(
+    ("promoted", "winner", "rollbacks", "currents"),
+    [
+        ("a1 b1", "", "current", "a1"),
+        ("b0 a1 b1 a2", "", "current current current", "b1 a1 b0"),
+        ("a1 b1", "", "b", "b0"),
+        ("a1 b1", "b1", "b", "a1"),
+        ("a1 a2 b1", "", "a", "a1"),
+        ("a1 a2 b1", "b1", "a a current", "b1 b1 a0"),
+    ],
+)
+def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displaces_a_winner(
+    promoted, winner, rollbacks, currents
+):
+    """The letter of a release is its model, and those with the number 0 are the bases."""
+    tokenizer = TokenizerRef(kind="file", sha256="0" * 64, vocab=9)
+    made = {
+        name: replace(release(name), network_name=name[0], tokenizer=tokenizer, origin={"base": f"{name[0]}0"})
+        for name in ("a0", "a1", "a2", "b0", "b1")
+    }
+    objects = {description_key(one.id): one.to_bytes() for one in made.values()}
+    for number, one in enumerate(made.values(), 1):
+        objects[entry_key(number)] = json_bytes({"do": "add", "release": one.id, "unix_s": 0})
+    orchestrator = Orchestrator(objects).add("Ana")
+    for name in promoted.split():
+        if name == winner:
+            orchestrator.ask(m.OpenVote(candidate=name, quota=20))
+        assert promote(orchestrator, name) == ""
+
+    def current_of(model):
+        entries = orchestrator.ask(m.ListReleases(name="")).releases
+        named = {Release.from_bytes(one.description).name: one for one in entries}
+        return next(
+            n for n, one in named.items() if (one.promoted and n[0] == model) or (one.current and model == CURRENT)
+        )
+
+    for model, expected in zip(rollbacks.split(), currents.split(), strict=True):
+        name = current_of(model)
+        request = m.RollBackModel(model=name[0], release=made[name].id, across_models=model == CURRENT)
+        reply = orchestrator.ask(request)
+        assert orchestrator.ask(request) == reply, "a repeated request changes nothing"
+        assert (current_of(CURRENT), len(reply.releases)) == (expected, 1)
 
 
 def test_a_charter_that_demands_a_vote_waits_until_older_orchestrators_have_stopped():

@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.export import whole_folder
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import print_json, print_table
+from dcnr.cli.show.output import print_json, print_table, warn
 from dcnr.errors import InvalidData, UsageError
 from dcnr.runtime.terminal import escape_controls
 
@@ -47,7 +47,8 @@ def export(
         raise UsageError(f"{folder} exists: name a new or empty folder, so that no withdrawn example stays in it")
     with open_client(network) as net:
         pages = list(net.approved_examples())
-    examples = [(one, RatedExample.from_bytes(one.text)) for page in pages for one in page.examples]
+        examples = [(one, RatedExample.from_bytes(one.text)) for page in pages for one in page.examples]
+        completed, _ = net.add_passages([example for _, example in examples], warn)
     if not examples:
         raise InvalidData(f"no example is approved yet; {pages[0].pending:,} waiting for review")
     held = set(pages[0].held_out_questions)
@@ -57,13 +58,13 @@ def export(
         # The byte order mark tells Excel that this is UTF-8.
         sheet = csv.writer(stack.enter_context((fresh / _SHEET).open("w", encoding="utf-8-sig", newline="")))
         sheet.writerow(("submission", "split", "context", "question", "good answer", "bad answer"))
-        for one, example in examples:
+        for (one, example), trained in zip(examples, completed, strict=True):
             split = one.split or ("train" if held.isdisjoint(example.turns) else "validation")
             *earlier, question = example.prompt
             context = "\n".join(f"{message['role']}: {message['content']}" for message in earlier)
             texts = context, question["content"], example.chosen, example.rejected
             sheet.writerow((one.number, split, *map(_as_text, texts)))
-            for kind, record in _records(example):
+            for kind, record in _records(trained) if trained else ():
                 if (path := f"{kind}/{split}.jsonl") not in files:
                     (fresh / kind).mkdir(exist_ok=True)
                     files[path] = stack.enter_context((fresh / path).open("w", encoding="utf-8", newline="\n"))

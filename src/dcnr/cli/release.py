@@ -167,9 +167,7 @@ def promote(
 
 
 def rollback(
-    model: Annotated[
-        str, typer.Argument(help="The name of a model, or current, which also returns to another base model.")
-    ],
+    model: Annotated[str, typer.Argument(help="The name of a model, or current, also across base models.")],
     force: Annotated[
         bool,
         typer.Option("--force", help="If there is no release to return to, leave the model without a current one."),

@@ -153,8 +153,8 @@ def train(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            help="The column for an input or a loss's target, as in x=input_ids. Several columns of new data can be "
+            "one input: x=a..d means a, d and all between, x=a,b these two. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,
@@ -163,12 +163,7 @@ def train(
     log_dir: LogDirOption = None,
     yes: YesOption = False,
     detach: Annotated[bool, typer.Option("--detach", help="Print the session's id and leave it running.")] = False,
-    vote: Annotated[
-        bool,
-        typer.Option(
-            "--vote", help="With --data community: afterwards, compare the result with `current`, and open the vote."
-        ),
-    ] = False,
+    vote: Annotated[bool, typer.Option("--vote", help="Then compare with current, and open the vote.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
     **options: Any,

@@ -68,9 +68,17 @@ def open_after_training(net: Client, run: Run, follow: Callable[[], bool], netwo
     """Follows a session, compares its result with ``current``, and opens the vote. If it ends before that, it names the commands that are
     left. ``follow`` shows the session, and returns False if the user has detached."""
     from dcnr.cli.show.evaluation import compare_with_current, free_release_name
+    from dcnr.model.graph import json_bytes
+    from dcnr.session.record import Record
 
-    session, where = run.id[:12], f" --network {quote(network)}" if network else ""
-    name = free_release_name(net, run.info().name or session)
+    info, session, where = run.info(), run.id[:12], f" --network {quote(network)}" if network else ""
+    recipe = json_bytes(Record.from_bytes(info.record).recipe.to_json()).decode()
+    same = {"base": info.init_release, "step": info.steps, "recipe": recipe}
+    for known in (one.release for one in net.releases() if one.release.dataset == info.dataset):
+        if same.items() <= known.origin.items() and net.provenance(known.id)["vote"]:
+            run.stop()
+            raise Refused(f"this would repeat {known.name!r}, which has had its vote: add examples, or change --seed")
+    name = free_release_name(net, info.name or session)
     left = [f"eval current {session} --data community", f"vote open {session} --name {quote(name)}"]
     try:
         if not follow():
@@ -83,10 +91,8 @@ def open_after_training(net: Client, run: Run, follow: Callable[[], bool], netwo
             _print(net.open_vote(session, name=name, on_progress=progress), json)
         left.clear()
     finally:
-        if left:
-            warn("the vote was not opened. Once the session has finished, go on with:")
-        for command in left:
-            warn(f"  dcnr {command}{where}")
+        for number, command in enumerate(left):
+            warn(f"{'then' if number else 'no vote was opened. When the session has finished'}: dcnr {command}{where}")
     tell_mirrored(net, "people")
 
 

@@ -350,6 +350,7 @@ class Client(Blocking[AsyncClient]):
     close_vote = waits(AsyncClient.close_vote)
     tally = waits(AsyncClient.tally)
     provenance = waits(AsyncClient.provenance)
+    add_passages = waits(AsyncClient.add_passages)
     approved_examples = iterates(AsyncClient.approved_examples)
 
     invite = waits(AsyncClient.invite)

@@ -5,16 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import compress
 from typing import Any
 
 from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress
 from dcnr.errors import DCNRError, InvalidData, UnknownName
+from dcnr.model.analysis import analyse
+from dcnr.model.inference_memory import max_context
+from dcnr.model.positions import declared_length
 from dcnr.people.examples import RatedExample, held_out
 from dcnr.people.submissions import DATASET
 from dcnr.protocol import messages as m
 from dcnr.session.chat import default_held_out
+from dcnr.session.numbering import Learned
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +33,21 @@ class Snapshot:
     """Ids of the submissions that are held out for the first time."""
     new_questions: tuple[str, ...]
     """Hashes of the questions that are held out for the first time."""
+    documents: tuple[str, ...]
+    """Ids of the documents whose passages the examples have."""
+    added: tuple[str, ...]
+    """For each example with passages, the text that they add to its question."""
+
+    async def context(self, client: PeopleRequests, model: Learned, tell: Callable[[str], None]) -> int:
+        """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
+        tokenizer, declared = await client.tokenizer_of(model.tokenizer), declared_length(model.definition)
+        tokens = [len(await tokenizer.tokenize(text, begins=False)) for text in self.added]
+        context = min(declared + max(tokens), max_context(analyse(model.definition)))
+        tell(
+            f"passages: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
+            f"(without them {declared:,}). Time and memory grow with the length: --context N leaves out longer examples"
+        )
+        return context
 
     async def record(self, client: PeopleRequests, dataset: str) -> None:
         """Logs that ``dataset`` was made of these examples. Raises :class:`~dcnr.errors.Unavailable` if others have frozen meanwhile."""
@@ -37,6 +57,7 @@ class Snapshot:
             position=self.position,
             held_out=self.newly_held_out,
             questions=self.new_questions,
+            documents=self.documents,
         )
         try:
             await client.document(message)
@@ -75,33 +96,42 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
         )
     turns, splits = [example.turns for _, example in found], [one.split for one, _ in found]
     held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
-    sides = [[pair for pair, is_held in zip(found, held, strict=True) if is_held == side] for side in (False, True)]
-    train, validation = ({f"submission {one.number}": example.messages for one, example in side} for side in sides)
+    # Examples whose passages are gone get a split too, because the passages may be added again.
+    completed, documents = await client.add_passages([example for _, example in found], tell)
+    train, validation, added = {}, {}, []
+    for (one, plain), example, is_held in zip(found, completed, held, strict=True):
+        if example is not None:
+            # Earlier answers were written with passages that the prompt does not have.
+            messages = _last_answer_only(example) if example.passages else example.messages
+            (validation if is_held else train)[f"submission {one.number}"] = messages
+            if example.passages:
+                added.append(example.prompt[-1]["content"].replace(plain.prompt[-1]["content"], "", 1))
     name = f"{DATASET}-v{first.version}"
     tell(
-        f"freezing dataset {name}: {len(found):,} approved examples, of which {len(validation):,} are held out{pending}"
+        f"freezing dataset {name}: {len(train) + len(validation):,} approved examples, of which {len(validation):,} are held out{pending}"
     )
     return Snapshot(
         splits=ChatSplits(name=name, train=train, validation=validation),
         version=first.version,
         position=first.position,
-        newly_held_out=tuple(one.submission for one, _ in sides[1] if not one.split),
+        newly_held_out=tuple(one.submission for one, _ in compress(found, held) if not one.split),
         new_questions=tuple(new_questions),
+        documents=documents,
+        added=tuple(added),
     )
 
 
 async def held_out_examples(client: PeopleRequests) -> ChatSplits:
     """Downloads the approved examples that a frozen dataset holds out, for an evaluation. Only the last answer of each counts, because
     chat templates differ in how many examples they make of several. Raises :class:`InvalidData` if there is none."""
-    pages = client.approved_examples()
-    held = [one async for page in pages for one in page.examples if one.split == "validation"]
-    parsed = {f"submission {one.number}": RatedExample.from_bytes(one.text) for one in held}
-    examples = {name: _last_answer_only(example) for name, example in parsed.items() if example.chosen}
+    held = [one async for page in client.approved_examples() for one in page.examples if one.split == "validation"]
+    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text) for one in held])
+    examples = {f"example {n}": _last_answer_only(one) for n, one in enumerate(completed, 1) if one and one.chosen}
     if not examples:
         raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")
     return ChatSplits(name=DATASET, train=examples, validation={})
 
 
-def _last_answer_only(example: RatedExample) -> list[Mapping[str, Any]]:
+def _last_answer_only(example: RatedExample) -> tuple[Mapping[str, Any], ...]:
     """Returns an example's conversation without a loss on its earlier answers."""
-    return [*({**one, "masked": True} for one in example.prompt), example.messages[-1]]
+    return *({**one, "masked": True} for one in example.prompt), example.messages[-1]

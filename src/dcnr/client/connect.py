@@ -252,6 +252,9 @@ class AsyncClient(PeopleRequests):
             dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
         elif await community_data.means_community(self, data):
             approved = await community_data.snapshot(self, notify, options.on_progress)
+            if approved.added and not options.context and learned and learned.tokenizer:
+                context = await approved.context(self, learned, notify)
+                fitter = replace(fitter, options=replace(options, context=context))
             dataset, choice = await fitter.added(self._toolkit, approved.splits, (await self.network(network))[1])
             await approved.record(self, dataset)
         else:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any
 
 from dcnr.client.releases import ReleaseRequests
 from dcnr.people import document_calls
 from dcnr.people.documents import DocumentText, check_size
+from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 
 
@@ -23,6 +24,24 @@ class DocumentRequests(ReleaseRequests):
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
         """The approved documents, the oldest first."""
         return (await document_calls.list_documents(self)).documents
+
+    async def add_passages(
+        self, examples: Sequence[RatedExample], tell: Callable[[str], None] = lambda _: None
+    ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
+        """Put the passages that examples refer to into their last questions: see :meth:`RatedExample.with_passages`. Also returns the
+        ids of the documents that were used. Documents are downloaded a few at a time, and only until all passages are found."""
+        wanted, passages, holders = {id for one in examples for id in one.passages}, {}, {}
+        ids = [one.id for one in await self.documents()] if wanted else []
+        async for document, text in document_calls.document_texts(self, ids):
+            for passage in DocumentText.from_bytes(text).passages if text else ():
+                if (id := passage.id) in wanted and id not in passages:
+                    passages[id], holders[id] = passage, document
+            if len(passages) == len(wanted):
+                break
+        completed = [one.with_passages(passages) for one in examples]
+        if gone := completed.count(None):
+            tell(f"examples that are left out because their passages were removed or changed: {gone:,}")
+        return completed, tuple({holders[id]: None for one in completed if one for id in one.passages})
 
     async def moderate(self, submission: str | int, action: str, *, reason: str = "") -> dict[str, Any]:
         """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. Returns the ``submission``, and the

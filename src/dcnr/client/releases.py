@@ -208,7 +208,7 @@ class ReleaseRequests(Requests):
 
     async def roll_back(self, model: str, *, force: bool = False) -> ReleaseInfo | None:
         """Make the previous release of ``model``, or else the one from which the current one was trained, the current one, and return it.
-        For ``current``, and for a release that has won a vote, the previous one may be of another model.
+        For ``current``, and for a release that has had a vote, the previous one may be of another model.
 
         Raises :class:`Refused` if there is none; with ``force``, the model is left without a current release instead, and the result is
         ``None``. Raises :class:`UnknownName` if no release of the model is promoted.
@@ -216,9 +216,7 @@ class ReleaseRequests(Requests):
         for info in await self.releases():
             names = (info.release.network_name, info.shown_model, info.release.network, info.release.name)
             if (info.promoted and model in names) or (info.current and model == CURRENT):
-                request = m.RollBackModel(
-                    model=info.release.network_name, release=info.id, force=force, across_models=model == CURRENT
-                )
+                request = m.RollBackModel(model=names[0], release=info.id, force=force, across_models=model == CURRENT)
                 infos = (await self.expect(request, m.ReleaseList)).releases
                 if not infos and not force:  # An older orchestrator does not refuse.
                     await self.promote(info.id)

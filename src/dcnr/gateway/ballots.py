@@ -97,6 +97,8 @@ async def answer_pair(
                 answers[number] = answers[number].merged(chunk)
             if all(one.finish for one in answers) and min(decoded) >= max(one.tokens for one in answers):
                 break
+    if all(one.finish == "length" and one.text for one in answers):  # Their lengths would tell the tokenizers apart.
+        return [replace(one, text=one.text[: min(len(each.text) for each in answers)]) for one in answers]
     return answers
 
 

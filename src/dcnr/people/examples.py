@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import PASSAGE_ID
+from dcnr.people.documents import PASSAGE_ID, Passage, with_passages
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -49,6 +50,17 @@ class RatedExample:
     def turns(self) -> list[str]:
         """The :func:`question_sha256` of each message of the user."""
         return [question_sha256(one["content"]) for one in self.prompt if one["role"] == "user"]
+
+    def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
+        """Returns the example with its passages in the last question, as in serving. Those that are not ``known`` are left out, and the
+        others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
+        left = {number: known[id] for number, id in enumerate(self.passages, 1) if id in known}
+        cited = re.findall(r"\d+", " ".join(re.findall(r"\[\d+(?:, ?\d+)*\]", self.chosen or self.rejected)))
+        gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
+        if gone and not (left and gone.isdisjoint(cited)):
+            return None
+        question = {"role": "user", "content": with_passages(self.prompt[-1]["content"], left)}
+        return replace(self, prompt=(*self.prompt[:-1], question), passages=tuple(one.id for one in left.values()))
 
     def to_json(self) -> dict[str, Any]:
         value = {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}

@@ -137,9 +137,7 @@ class Vote:
 def describe(summary: dict[str, Any]) -> str:
     """Puts a :meth:`Vote.summary` in one sentence."""
     low, high = summary["interval"]
-    share = (
-        "" if summary["share"] is None else f", a share of {summary['share']:.0%} (likely {low:.0%} to {high:.0%})"
-    )
+    share = "" if summary["share"] is None else f", a share of {summary['share']:.0%} (likely {low:.0%} to {high:.0%})"
     return (
         f"{summary['outcome']}: {summary['for_candidate']} ballots for the candidate, {summary['for_current']} against and "
         f"{summary['ties']} tied{share}; {summary['voters']} of {summary['electorate']} people voted"

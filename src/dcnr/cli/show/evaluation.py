@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
-from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import DCNRError
+from dcnr.people.documents import PASSAGES_INSTRUCTION
 from dcnr.people.submissions import DATASET
 from dcnr.platform.shell import quote
 from dcnr.session.dataset import Manifest
@@ -74,7 +74,7 @@ def print_samples(results: Mapping[str, EvalResult]) -> None:
     in_step = len({(result.examples, result.too_long) for result in results.values()}) == 1
     for label, result in results.items():
         for number, sample in enumerate(result.samples):
-            question = sample.question  # Its end is shown, because passages come first.
+            question = sample.question.removesuffix(PASSAGES_INSTRUCTION).strip()  # Passages come before its end.
             asked = "... " * (len(question) > SHOWN_CHARACTERS) + question[-SHOWN_CHARACTERS:]
             fields = {"prompt:": asked, "expected:": _short(sample.expected)}
             block = blocks.setdefault(number if in_step else (question, sample.expected), fields)
@@ -94,8 +94,8 @@ def compare_with_current(net: Client, run: Run, json: bool) -> None:
         warn("no comparison with the current model: the dataset has no held-out examples")
         return
     with progress_bar(in_bytes=False) as progress:
-        evaluate = partial(net.evaluate, max_examples=VOTE_EXAMPLES, max_pnodes=SUMMARY_PNODES, on_progress=progress)
-        current, candidate = evaluate([CURRENT, run.id[:12]], DATASET, samples=SAMPLES, precision="")
+        limits: Any = {"max_examples": VOTE_EXAMPLES, "max_pnodes": SUMMARY_PNODES, "samples": SAMPLES}
+        current, candidate = net.evaluate([CURRENT, run.id[:12]], DATASET, precision="", on_progress=progress, **limits)
     if json:
         print_json({"current": asdict(current), "candidate": asdict(candidate)})
         return

@@ -1,0 +1,90 @@
+"""Freezing the approved examples: their passages, and what is left out when a document is gone."""
+
+import pytest
+
+from dcnr.client import community_data
+from dcnr.errors import InvalidData
+from dcnr.people.documents import DocumentText, Passage, with_passages
+from dcnr.people.examples import RatedExample
+from dcnr.protocol import messages as m
+from tests.chats import talk
+from tests.client.fake import FakeNetwork
+from tests.client.test_connect import ask
+
+POOL, FEE, GONE = (Passage(title="Rules", text=text) for text in ("It opens at 7.", "It costs 4.", "It is closed."))
+
+
+def example(answer, *passages, earlier=()):
+    prompt = *earlier, {"role": "user", "content": f"Is it {answer}?"}
+    return RatedExample(prompt=prompt, chosen=answer, passages=tuple(one.id for one in passages))
+
+
+def network(examples, split=""):
+    """Has three documents, and sends one text in each reply."""
+    texts = {
+        name: DocumentText(name=name, title="Rules", source_sha256="", passages=(passage,)).to_bytes()
+        for name, passage in {"pool": POOL, "fee": FEE, "last": Passage(title="Rules", text="More.")}.items()
+    }
+    sizes = {"source_sha256": "", "passages": 1, "size_bytes": 1, "unix_s": 0, "uploaded": False}
+    infos = tuple(m.DocumentInfo(id=name, number=n, name=name, **sizes) for n, name in enumerate(texts, 1))
+    approved = tuple(
+        m.ApprovedExample(submission=str(n), number=n, split=split, text=one.to_bytes())
+        for n, one in enumerate(examples, 1)
+    )
+    return FakeNetwork(
+        {
+            m.ListApproved: lambda asked: m.ApprovedList(
+                examples=approved[asked.after :], position=1, version=1, pending=0, held_out_questions=()
+            ),
+            m.ListDocuments: m.DocumentList(revision="r", documents=infos, more=False, trusted_only=False),
+            m.ReadDocuments: lambda asked: m.DocumentTexts(texts=(texts[asked.ids[0]],)),
+        }
+    )
+
+
+def frozen(fake):
+    told = []
+    return ask(fake, lambda net: community_data.snapshot(net, told.append, None)), told
+
+
+@pytest.mark.parametrize(
+    ("answer", "kept"),
+    [("7 [2]", True), ("7", True), ("1 [12]", True), ("no [1]", False), ("no [2, 1]", False), ("[2][1]", False)],
+)
+def test_a_passage_keeps_its_number_unless_the_answer_cites_one_that_is_gone(answer, kept):
+    snapshot, told = frozen(network([example(answer, GONE, POOL), example("plain")]))
+    expected = {"submission 1": with_passages(f"Is it {answer}?", {2: POOL})} if kept else {}
+    questions = {name: messages[0]["content"] for name, messages in snapshot.splits.train.items()}
+    assert questions == expected | {"submission 2": "Is it plain?"}
+    assert snapshot.documents == ("pool",) * kept
+    assert told[0].endswith("removed or changed: 1") != kept
+
+
+def test_an_example_without_any_of_its_passages_is_left_out_but_keeps_its_split():
+    snapshot, _ = frozen(network([example(str(n), GONE) for n in range(20)]))
+    assert (snapshot.splits.train, snapshot.splits.validation, len(snapshot.newly_held_out)) == ({}, {}, 3)
+
+
+def test_only_examples_with_passages_lose_the_loss_on_earlier_answers():
+    earlier = talk("Hi", "Hello")
+    snapshot, _ = frozen(network([example("a", POOL, earlier=earlier), example("b", earlier=earlier)]))
+    masked = [[one.get("masked", False) for one in messages[1::2]] for messages in snapshot.splits.train.values()]
+    assert masked == [[True, False], [False, False]]
+
+
+@pytest.mark.parametrize(("passages", "requests"), [((), 0), ((POOL,), 1), ((FEE,), 2), ((POOL, GONE), 3)])
+def test_documents_are_only_downloaded_until_all_passages_are_found(passages, requests):
+    frozen(fake := network([example("a", *passages)]))
+    assert sum(isinstance(one, m.ReadDocuments) for one in fake.asked) == requests
+    assert any(isinstance(one, m.ListDocuments) for one in fake.asked) == bool(passages)
+
+
+@pytest.mark.parametrize("split", ["", "train", "validation"])
+def test_an_evaluation_only_has_examples_that_a_frozen_dataset_holds_out(split):
+    fake = network([example("a", POOL)], split)
+    if split != "validation":
+        with pytest.raises(InvalidData, match="no example is held out"):
+            ask(fake, community_data.held_out_examples)
+    else:
+        (messages,) = ask(fake, community_data.held_out_examples).train.values()
+        assert messages[0]["content"] == with_passages("Is it a?", {1: POOL})
