@@ -70,6 +70,8 @@ EXTRA = {
     "dcnr.session.numbering": {"shlex"},
     # The category and the name of a character in a file.
     "dcnr.model.invisible": {"re", "unicodedata"},
+    # Control characters in a document.
+    "dcnr.people.documents": {"re"},
     # Ids in a text.
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},

@@ -160,3 +160,16 @@ async def test_the_charter_keeps_answers_and_ballots_with_documents_on_trusted_p
     assert [CLUB["pool"] in one for one in read(anywhere)] == [True, False]
     assert [CLUB["pool"] in one for one in read(trusted)] == [True, False, True, True]
     assert trusted.asked[0]["cache_salt"] == anywhere.asked[0]["cache_salt"]  # It is still the person's own model.
+
+
+async def test_a_model_whose_own_name_ends_like_the_suffix_is_asked_as_before():
+    model = Model(context=1000)
+
+    async def any_name(self, name):
+        return model
+
+    with patch.object(Network, "model", any_name):
+        async with served(model, calls=Store(**CLUB)) as url, aiohttp.ClientSession(url) as session:
+            body = {"model": "club+documents", "messages": user(QUESTION), "truncation": "of another server"}
+            reply = await (await session.post("/v1/chat/completions", json=body)).json()
+    assert ("sources" in reply, read(model)) == (False, [f"user: {QUESTION}\n"])

@@ -30,6 +30,9 @@ class Fields:
         except ValueError as error:
             raise UsageError(f"the body is {error}") from error
 
+    def with_defaults(self, **defaults: Any) -> Fields:
+        return Fields(defaults | self._values, self._where)
+
     def get(self, name: str) -> Any:
         """Returns a field's unchecked value; ``None`` if it is missing."""
         return self._values.get(name)

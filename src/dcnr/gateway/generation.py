@@ -9,7 +9,7 @@ from typing import Any
 from starlette.requests import Request
 
 from dcnr.config import Limits
-from dcnr.errors import UsageError
+from dcnr.errors import UnknownName, UsageError
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.messages import read_chat_input
 from dcnr.gateway.monitoring import Metrics
@@ -80,7 +80,13 @@ async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields,
     refuse_unsupported(fields, chat=chat)
     gateway = gateway_of(request)
     name = gateway.model_name(fields)
-    return fields, await gateway.network.model(name.removesuffix(DOCUMENTS_SUFFIX) if chat else name)
+    try:
+        return fields, await gateway.network.model(name)
+    except UnknownName:  # A model's own name may end like that, and then takes precedence.
+        if not (chat and name.endswith(DOCUMENTS_SUFFIX)):
+            raise
+    model = await gateway.network.model(name.removesuffix(DOCUMENTS_SUFFIX))
+    return fields.with_defaults(search_documents=True), model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,9 +129,9 @@ async def _read_prompt(
     gateway: Gateway, fields: Fields, model: TextModel, name: str
 ) -> tuple[TextModel, Prompt, dict[str, Any]]:
     """Returns the model that may be asked, the prompt with passages and without old turns as requested, and what the response says of that."""
-    limits, truncates = gateway.limits, fields.choice("truncation", ("disabled", "auto")) == "auto"
+    limits, truncates = gateway.limits, fields.get("truncation") == "auto"
     chat, about = await read_chat_input(fields, model, limits, name, any_length=truncates), dict[str, Any]()
-    searches, sources = fields.flag("search_documents", fields.text("model").endswith(DOCUMENTS_SUFFIX)), []
+    searches, sources = fields.flag("search_documents"), []
     reserved = 0
     if searches and gateway.people is not None:
         library = gateway.people.library

@@ -25,9 +25,10 @@ async def _list(request: Request) -> Response:
 
 
 async def _retrieve(request: Request) -> Response:
-    name = request.path_params["name"].removesuffix(DOCUMENTS_SUFFIX)
+    name = request.path_params["name"]
     network = gateway_of(request).network
     known = {model.name: model for model in await network.models()}
+    name = name if name in known else name.removesuffix(DOCUMENTS_SUFFIX)
     if name not in known:
         model = await network.model(name)  # It may be the prefix of an id.
         known[name] = Listed(name=name, created_unix_s=0.0, context=model.context)

@@ -44,6 +44,7 @@ _ONLY_IN_CHATS: Mapping[str, tuple[Any, ...]] = {
 _STATEFUL = dict.fromkeys(("previous_response_id", "conversation", "prompt", "background"), _OFF)
 _NEUTRAL_IN_RESPONSES: Mapping[str, tuple[Any, ...]] = {
     **dict.fromkeys(("context_management", "image"), _OFF),
+    "truncation": ("disabled", "auto"),
     "n": (1,),
 }
 _UNSUPPORTED = "this gateway does not support it. Leave it out"
