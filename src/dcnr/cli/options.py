@@ -81,7 +81,7 @@ DataFromOption = Annotated[
     typer.Option(
         "--data-from",
         metavar="HOST,...",
-        help="Hosts with private addresses, such as 192.168.1.5:8000, from which data may be read by http(s)://.",
+        help="Hosts with private addresses, such as 192.168.1.5:8000, whose http(s) URLs may be read.",
     ),
 ]
 SkipOption = Annotated[

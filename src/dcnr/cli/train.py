@@ -153,8 +153,8 @@ def train(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="The column for an input or a loss's target, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a..d means a, d and all between, x=a,b these two. Repeatable.",
+            help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
+            "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,

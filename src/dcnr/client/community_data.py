@@ -98,7 +98,7 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
     held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
     # Examples whose passages are gone get a split too, because the passages may be added again.
     completed, documents = await client.add_passages([example for _, example in found], tell)
-    train, validation, added = {}, {}, []
+    train, validation, added = dict[str, Any](), dict[str, Any](), []
     for (one, plain), example, is_held in zip(found, completed, held, strict=True):
         if example is not None:
             # Earlier answers were written with passages that the prompt does not have.

@@ -99,7 +99,7 @@ def compare_with_current(net: Client, run: Run, json: bool) -> None:
     if json:
         print_json({"current": asdict(current), "candidate": asdict(candidate)})
         return
-    say("\nboth models on the held-out examples:")
+    say("\nboth models on the held-out examples; the one with fewer bits per byte predicts the answers better:")
     print_results([current, replace(candidate, name="candidate", session="")])
     print_samples({"current": current, "candidate": candidate})
     say("")
