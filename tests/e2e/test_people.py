@@ -120,7 +120,10 @@ async def review(page, ben):
     for waiting in range(28, 0, -1):
         await page.get_by_text(f"{waiting} waiting", exact=True).wait_for()
         await fits(page, "review")
-        await page.keyboard.press("r" if await page.get_by_text("Spam").count() else "a")
+        spam = await page.get_by_text("Spam").count()
+        await page.keyboard.press("r" if spam else "a")
+        if spam:
+            await press(page, "Off topic")
     await shows(page, "Nothing waits for your review.")
 
 
@@ -128,7 +131,7 @@ async def vote(page, person, *, held_out=False, before=None):
     """Casts a ballot for the answer that the community has taught. Returns whether the vote is still open."""
     left = int((await page.get_by_text("of 20 ballots left").inner_text()).split()[0])
     if held_out:
-        await press(page, "Take a held-out question")
+        await press(page, "Take a test question")
     else:
         await page.get_by_label("Your question").fill(f"Größe {left}{len(person['name'])}?")
         await press(page, "Ask both")

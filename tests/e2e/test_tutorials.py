@@ -258,7 +258,7 @@ async def vote(tab, question):
     left = int((await tab.get_by_text("of 20 ballots left").inner_text()).split()[0])
     if question:
         await tab.get_by_label("Your question").fill(question)
-    await press(tab, "Ask both" if question else "Take a held-out question")
+    await press(tab, "Ask both" if question else "Take a test question")
     answers = [await tab.get_by_label(f"Answer {side}").inner_text() for side in "AB"]
     a, b = map(likeness, answers)
     await press(tab, "A is better" if a > b else "B is better")

@@ -24,6 +24,7 @@ from dcnr.cli import (
     documents,
     evaluate,
     events,
+    examples,
     explain,
     forward,
     gateway,
@@ -94,6 +95,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     },
     "Govern a community": {
         "people": people.app,
+        "examples": examples.app,
         "vote": vote.app,
         "invite": invite.app,
         "identity": identity.app,

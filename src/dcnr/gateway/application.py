@@ -58,7 +58,7 @@ def application(
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *search.ROUTES]
         personal += documents.routes(read_document) if read_document else ()
-    routes = [*personal, *monitoring.ROUTES]
+    routes = [*personal, *monitoring.ROUTES, *(contributions.PRODUCER_ROUTES if people else ())]
     if watched is not None:
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]
     app, metrics = guarded_app(routes, access, limits, personal=personal, keys=people.keys if people else None)

@@ -1,4 +1,4 @@
-"""The endpoints of people's pages, except those of votes: profile, submissions, review and provenance. Orchestrators decide everything."""
+"""The endpoints of people's pages, except those of votes: profile, submissions, review, moderation and provenance. Orchestrators decide."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def key_of(request: Request) -> str:
 
 
 def route(path: str, handler: Handler, *, post: str = "") -> Route:
-    """An endpoint that personal keys reach, and pages of other origins do not, whatever ``--allow-origin`` says.
+    """An endpoint that pages of other origins do not reach, whatever ``--allow-origin`` says.
 
     ``post``: the content type of a POST endpoint, which HTML forms cannot send. The handler gets a JSON body, or else the query, as fields.
     """
@@ -111,7 +111,12 @@ async def _read_file(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _own(request: Request, fields: Fields) -> dict[str, Any]:
-    message = m.ListSubmissions(key=key_of(request), before=fields.integer("before", 0, 0, NUMBER_MOST))
+    message = m.ListSubmissions(key=key_of(request), before=fields.integer("before", 0, 0, NUMBER_MOST), documents=True)
+    return await people_of(request).calls.document(message)
+
+
+async def _to_correct(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.ListToCorrect(key=key_of(request), before=fields.integer("before", 0, 0, NUMBER_MOST))
     return await people_of(request).calls.document(message)
 
 
@@ -133,11 +138,39 @@ async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
 async def _review(request: Request, fields: Fields) -> dict[str, Any]:
     if (submission := fields.text("submission")[:100]) and fields.get("approve") is None:
         raise fields.wrong("approve", "true or false")
-    after = fields.integer("after", 0, 0, NUMBER_MOST)
+    after, reason = fields.integer("after", 0, 0, NUMBER_MOST), fields.text("reason")
+    approve, documents = fields.flag("approve"), fields.flag("documents")
     message = m.ReviewSubmission(
-        key=key_of(request), submission=submission, approve=fields.flag("approve"), after=after
+        key=key_of(request), submission=submission, approve=approve, after=after, reason=reason, documents=documents
     )
     return await people_of(request).calls.document(message)
+
+
+async def _undo(request: Request, fields: Fields) -> dict[str, Any]:
+    message = m.UndoReview(key=key_of(request), submission=fields.text("submission")[:100])
+    return await people_of(request).calls.document(message)
+
+
+async def _as_producer(request: Request, message: m.Message) -> dict[str, Any]:
+    """Sends a request for the holder of the gateway's key. The orchestrator then checks that the gateway is a producer.
+
+    Only a private gateway outside of a community needs no key: an old community's may be behind a proxy that adds no header.
+    """
+    calls, state = people_of(request).calls, request.state
+    if not state.own_key and (not state.private or (await calls.expect(m.GetStatus(), m.Status)).community):
+        raise Refused("this gateway has no API key, so it does not moderate: start it with --api-key-file FILE")
+    return await calls.document(message)
+
+
+async def _search(request: Request, fields: Fields) -> dict[str, Any]:
+    status, text, before = fields.text("status"), fields.text("text"), fields.integer("before", 0, 0, NUMBER_MOST)
+    message = m.SearchSubmissions(status=status, text=text, before=before, documents=fields.flag("documents"))
+    return await _as_producer(request, message)
+
+
+async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
+    id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
+    return await _as_producer(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
 
 
 async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
@@ -155,6 +188,10 @@ ROUTES = (
     route("submissions/preview", _read_file, post="application/octet-stream"),
     route("submissions/withdraw", _withdraw, post=JSON),
     route("review", _review, post=JSON),
+    route("review/undo", _undo, post=JSON),
+    route("corrections", _to_correct),
     route("releases", _provenance),
     route("releases/{release:path}", _provenance),
 )
+PRODUCER_ROUTES = route("moderation", _moderate, post=JSON), route("moderation/search", _search, post=JSON)
+"""The routes that personal keys do not reach."""

@@ -159,7 +159,8 @@ class RequestGuard:
     ) -> None:
         """``public``: paths that need no key. ``personal``: the other routes that personal keys reach, which ``keys`` knows.
 
-        Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), and ``same_origin``.
+        Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), and ``same_origin``;
+        also whether the request has a key of the gateway (``own_key``), and whether only this machine reaches that (``private``).
         """
         self._personal, self._keys = personal, keys
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
@@ -192,8 +193,9 @@ class RequestGuard:
         try:
             refused = refused or self._over_limit(headers, limits, keyed, upload)
             if refused is None:
-                same_origin = self._access.is_same_origin(headers)
+                same_origin, own_key = self._access.is_same_origin(headers), access.has_key(_bearer(headers))
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
+                scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
                 # Otherwise visitors could fill all slots with bodies that never arrive.
                 content = await self._read(receive, limits) if keyed else b""
                 if content is None:

@@ -6,6 +6,7 @@ const GATEWAYS = "dcnr-gateways";
 const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
 const RETRIES = 8;
+const POLL_MS = 15000;
 
 const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
 
@@ -74,6 +75,17 @@ export function useAction(work) {
     setState({ busy: false, error });
   }
   return [run, state];
+}
+
+// Calls `poll` now, regularly, and when the tab is shown again; never while it is hidden. It starts anew when `inputs` change.
+export function usePolling(poll, inputs) {
+  useEffect(() => {
+    const whileVisible = () => document.hidden || poll();
+    const timer = setInterval(whileVisible, POLL_MS);
+    document.addEventListener("visibilitychange", whileVisible);
+    whileVisible();
+    return () => (clearInterval(timer), document.removeEventListener("visibilitychange", whileVisible));
+  }, inputs);
 }
 
 // The data of each server-sent event. EventSource could not send the key.

@@ -1,12 +1,35 @@
 // The links to the views: tabs if they fit into one row, else a menu whose button names the current view.
-import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { ask, usePolling } from "./live.js";
 
-// Estimated widths in em, which follow the browser's font size: of brand and connection state, of a tab's padding, and of a letter.
-const [FRAME, TAB, LETTER] = [17, 1.5, 0.55];
+// Estimated widths in em, which follow the browser's font size: of brand and connection state, of a tab's padding, of a letter, and of a badge.
+const [FRAME, TAB, LETTER, BADGE] = [17, 1, 0.55, 3];
 
-// `views`: pairs of a route and a title. `current`: a route.
-export function Navigation({ views, current }) {
-  const room = matchMedia(`(min-width: ${views.reduce((sum, [, title]) => sum + TAB + LETTER * title.length, FRAME)}em)`);
+export const reportWaiting = (waiting) => dispatchEvent(new CustomEvent("waiting-reviews", { detail: waiting }));
+
+// Returns by route what waits there for a person, as a badge's text and its label.
+export function useBadges(me) {
+  const [waiting, setWaiting] = useState(0);
+  const [voting, setVoting] = useState(false);
+  const reports = useRef(0);
+  const able = Boolean(me) && !me.waits_for;
+  // After a failure, a badge stays as it is until the next poll.
+  const get = (path, body, use) => able && ask(path, { body }).then((response) => response.json()).then(use).catch(() => {});
+  usePolling(() => {
+    const before = reports.current; // The reply to a review may overtake this one.
+    if (!me?.nobody) get("api/v1/review", { after: Number.MAX_SAFE_INTEGER, documents: true }, (reply) => reports.current === before && setWaiting(reply.waiting));
+    get("api/v1/vote", undefined, (tally) => setVoting(tally.outcome === "open"));
+  }, [able]);
+  useEffect(() => addEventListener("waiting-reviews", ({ detail }) => (reports.current++, setWaiting(detail))), []);
+  return able ? { ...(waiting > 0 && { review: [waiting, `${waiting} to review`] }), ...(voting && { vote: ["open", "a vote is open"] }) } : {};
+}
+
+const Badge = ([text, label]) => html`<span class="badge" role="img" aria-label=${label}>${text}</span>`;
+
+// `views`: pairs of a route and a title. `current`: a route. `badges`: those of `useBadges`.
+export function Navigation({ views, current, badges = {} }) {
+  const labels = Object.values(badges).map(([, label]) => label);
+  const room = matchMedia(`(min-width: ${views.reduce((sum, [, title]) => sum + TAB + LETTER * title.length, FRAME + BADGE * labels.length)}em)`);
   const [, redraw] = useState();
   const [open, setOpen] = useState(false);
   const nav = useRef();
@@ -25,9 +48,12 @@ export function Navigation({ views, current }) {
   const title = views.find(([route]) => route === current)?.[1] ?? "Views";
   return html`
     <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${escape}>
-      ${!room.matches && html`<button class="quiet" aria-label="Views: ${title}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>${title}</button>`}
+      ${!room.matches && html`
+        <button class="quiet" aria-label="Views: ${[title, ...labels].join(", ")}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>
+          ${badges.review && Badge(badges.review)}${badges.vote && Badge(["vote", badges.vote[1]])}${title}
+        </button>`}
       <div hidden=${!room.matches && !open} onClick=${() => setOpen(false)}>
-        ${views.map(([route, text]) => html`<a href="#/${route}" aria-current=${route === current && "page"}>${text}</a>`)}
+        ${views.map(([route, text]) => html`<a href="#/${route}" aria-current=${route === current && "page"}>${text}${badges[route] && Badge(badges[route])}</a>`)}
       </div>
     </nav>`;
 }

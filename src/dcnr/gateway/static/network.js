@@ -1,7 +1,7 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { gateways, key, send, useAction, useLive } from "./live.js";
-import { Navigation } from "./navigation.js";
+import { Navigation, useBadges } from "./navigation.js";
 import { Banner, Card, Empty, Failure, Header } from "./parts.js";
 import { OtherGateways, useOutage } from "./standbys.js";
 import { Chat } from "./views/chat.js";
@@ -11,6 +11,7 @@ import { Events } from "./views/events.js";
 import { Examples } from "./views/examples.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
+import { Moderation } from "./views/moderation.js";
 import { Overview, SignIn, Totals } from "./views/overview.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
@@ -44,6 +45,7 @@ const OF_A_PERSON = { ...FOR_PEOPLE, totals: ["Totals", LiveTotals] };
 const OF_THE_GATEWAY = {
   "": ["Overview", Overview],
   ...FOR_PEOPLE,
+  moderation: ["Moderate", personal(Moderation, { anybody: true })],
   model: ["Model", Model],
   machines: ["Machines", Machines],
   runs: ["Runs", Runs],
@@ -64,7 +66,7 @@ function useView(views, main, profile) {
     if (moved.current) scrollTo(0, 0);
     moved.current = true;
   }, [route, subject]);
-  const navigation = html`<${Navigation} views=${Object.entries(views).map(([one, [text]]) => [one, text])} current=${route} />`;
+  const navigation = html`<${Navigation} views=${Object.entries(views).map(([one, [text]]) => [one, text])} current=${route} badges=${useBadges(profile.me)} />`;
   return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation];
 }
 
@@ -95,8 +97,9 @@ function Condition({ state, broken, all }) {
 
 function Dashboard({ attempt, onKey }) {
   const { state, broken, refused } = useLive(attempt);
-  const main = useRef();
-  const [route, view, navigation] = useView(OF_THE_GATEWAY, main, useProfile());
+  const [main, profile] = [useRef(), useProfile()];
+  const [route, view, navigation] = useView(OF_THE_GATEWAY, main, profile);
+  useEffect(() => void (state?.keyed && profile.load()), [state?.keyed]);
   const live = state && !broken && !state.away;
   return html`
     <${Header} live=${live}>${state?.keyed && navigation}<//>

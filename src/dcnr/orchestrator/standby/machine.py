@@ -29,7 +29,8 @@ _FROM_THE_MIRROR = (
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments),
 )
 _DECISIONS = {
-    "review": {"ReviewSubmission", "UndoReview", "SearchSubmissions", "ModerateSubmission"},
+    "review": {"ReviewSubmission", "UndoReview"},
+    "moderation": {"SearchSubmissions", "ModerateSubmission"},
     "adding a document": {"AddDocument", "UploadDocument"},
     "voting": {*BALLOT_CALLS, "OpenVote", "CloseVote", "FreezeCandidate"},
     "a change of the current model": {"PromoteSession", "RollBackModel"},

@@ -1,46 +1,60 @@
 // A person's own submissions: writing, uploading and withdrawing them, and the consent to be named.
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { useDraft } from "../drafts.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, Failure } from "../parts.js";
-import { Example, Sharing, thanks } from "../sharing.js";
+import { Sharing, thanks } from "../sharing.js";
 import { Waits } from "../standbys.js";
-import { bytes, moment, number } from "../words.js";
+import { Submission, keptBy, usePages } from "../submissions.js";
+import { bytes, number } from "../words.js";
 
-const STATUS = { waiting: ["", "Waits for the store"], pending: ["starting", "Waits for review"], approved: ["finished", "Approved"], rejected: ["failed", "Rejected"] };
-const WITHDRAW = "The text is deleted, also from the mirror. Datasets that were already frozen keep it, and trained weights keep what they learned.";
+const WITHDRAW = "The text is deleted, also from the community's copies. Datasets that were already made for training keep it, and trained weights keep what they learned.";
 
-function Writing({ me, onSubmitted }) {
+// The form for a new example, or for a new version of the submission `editing`. `onDone` says that it is submitted, or given up.
+function Writing({ me, editing, onDone }) {
   const [offer, setOffer] = useState(null);
   const [said, setSaid] = useState("");
+  const old = editing?.example ?? { prompt: [{ content: "" }], chosen: "" };
+  const before = { question: old.prompt.at(-1).content, answer: old.chosen };
+  const [draft, setDraft] = useDraft(me, `example/${editing?.id ?? "new"}`, before);
+  const type = ({ target }) => (setDraft({ ...draft, [target.name]: target.value }), setSaid(""));
   function write(event) {
     event.preventDefault();
-    const { question, answer } = event.target.elements;
-    setOffer({ form: event.target, examples: [{ prompt: [{ role: "user", content: question.value.trim() }], chosen: answer.value.trim() }] });
+    const [content, chosen] = [draft.question.trim(), draft.answer.trim()];
+    if (content === before.question.trim() && chosen === before.answer) return setSaid("Nothing has changed yet: edit the question or the answer first.");
+    setOffer({ typed: true, examples: [{ ...old, prompt: [...old.prompt.slice(0, -1), { role: "user", content }], chosen }] });
   }
+  useEffect(() => editing && document.querySelector("textarea[name=answer]").focus(), [editing]);
   const [upload, { busy, error }] = useAction(async ({ target }) => {
     const [file] = target.files;
     target.value = "";
     if (file.size > me.batch_bytes) throw new Error(`${file.name} has ${bytes(file.size)}, and at most ${bytes(me.batch_bytes)} are possible: divide it`);
     setOffer(await (await ask(`api/v1/submissions/preview?name=${encodeURIComponent(file.name)}`, { body: file })).json());
   });
-  function close(reply) {
-    if (reply) offer.form?.reset(), setSaid(thanks(reply)), onSubmitted();
+  const [close, closing] = useAction(async (reply) => {
     setOffer(null);
-  }
+    if (!reply) return;
+    setSaid(thanks(reply));
+    // The earlier version is only deleted once the new one is stored. If that fails, the form stays for another try.
+    if (offer.typed && editing && reply.submissions[0] !== editing.id) await send("api/v1/submissions/withdraw", { submission: editing.id });
+    if (offer.typed) setDraft();
+    onDone();
+  });
+  const cancel = () => (draft === before || confirm("Discard your changes?")) && (setDraft(), setSaid(""), onDone());
   return html`
-    <${Card} title="Teach the model">
+    <${Card} title=${editing ? "Edit your example" : "Teach the model"} aside=${editing && html`<button class="quiet" onClick=${cancel}>Cancel</button>`}>
       <form class="column" onSubmit=${write}>
-        <label class="field">Question<textarea name="question" rows="2" required /></label>
-        <label class="field">Good answer<textarea name="answer" rows="3" required /></label>
+        <label class="field">Question<textarea name="question" rows="2" required value=${draft.question} onInput=${type} /></label>
+        <label class="field">Good answer<textarea name="answer" rows="3" required value=${draft.answer} onInput=${type} /></label>
         <button class="start">Preview</button>
       </form>
+      <${Failure} error=${error || closing.error} /><p role="status">${said}</p>
       <label class="field">Or upload a file
         <input type="file" accept=".csv,.tsv,.txt,.json,.jsonl,.ndjson" disabled=${busy} onChange=${upload} />
       </label>
       <p class="muted note">
         CSV with the columns Question and Answer, or JSON Lines with messages. Up to ${number(me.batch_examples)} examples and ${bytes(me.batch_bytes)} at once, each of at most ${bytes(me.example_bytes)}.
       </p>
-      <${Failure} error=${error} /><p role="status">${said}</p>
       ${offer && html`
         <${Sharing} me=${me} examples=${offer.examples} onClose=${close}>
           ${Object.entries(offer.notes ?? {}).map(([heading, note]) => html`<p class="muted note">${heading}: ${note}</p>`)}
@@ -49,43 +63,32 @@ function Writing({ me, onSubmitted }) {
 }
 
 // Says which copies of a withdrawn text remain.
-const withdrawn = ({ waiting, lacking }) =>
+const withdrawn = ({ waiting, lacking, datasets }) =>
   (waiting ? "Withdrawn at this standby. The community's store deletes its copy when it is back." : "Withdrawn.") +
+  keptBy({ datasets }) +
   (lacking.length
     ? ` These standbys may keep the text until they next reach the store: ${lacking.join(", ")}. If examples still wait at one, withdraw them there.`
     : "");
 
-function Own({ me, changes }) {
-  const [list, setList] = useState(null);
+function Own({ me, changes, onEdit }) {
+  const [list, end, keep] = usePages((last) => send(`api/v1/submissions?before=${last?.number ?? 0}`), [changes]);
   const [said, setSaid] = useState("");
-  const [load, loading] = useAction(async (shown = []) => {
-    const page = await send(`api/v1/submissions?before=${shown.at(-1)?.number ?? 0}`);
-    // The numbers of waiting examples change when an older one is withdrawn.
-    const unseen = page.submissions.filter(({ id }) => !shown.some((one) => one.id === id));
-    setList({ ...page, submissions: [...shown, ...unseen] });
+  const [withdraw, { busy, error }] = useAction(async (one) => {
+    const what = one ? `this ${one.document ? "document" : "example"}` : `all ${number(list.total)} of your examples and documents`;
+    if (!confirm(`Withdraw ${what}? ${WITHDRAW}`)) return;
+    setSaid(withdrawn(await send("api/v1/submissions/withdraw", one ? { submission: one.id } : { all: true })));
+    await keep(one ? list.submissions.filter(({ id }) => id !== one.id) : []);
   });
-  const [withdraw, { busy, error }] = useAction(async (submission) => {
-    if (!confirm(`Withdraw ${submission ? "this example" : `all ${number(list.total)} of your examples`}? ${WITHDRAW}`)) return;
-    setSaid(withdrawn(await send("api/v1/submissions/withdraw", submission ? { submission } : { all: true })));
-    await load(submission ? list.submissions.filter((one) => one.id !== submission) : []);
-  });
-  useEffect(() => void load(), [changes]);
-  useEffect(() => void (!me.waits_for && list?.submissions.some((one) => one.status === "waiting") && load()), [me]);
+  useEffect(() => void (!me.waits_for && list?.submissions.some((one) => one.status === "waiting") && keep([])), [me]);
   const all = list?.total > 1 && html`<button class="quiet" disabled=${busy} onClick=${() => withdraw()}>Withdraw all</button>`;
+  const actions = (one) => html`
+    ${one.example && one.status !== "approved" && html`<button class="quiet" onClick=${() => onEdit({ ...one })}>Edit and submit again</button>`}
+    <button class="quiet" disabled=${busy} onClick=${() => withdraw(one)}>Withdraw</button>`;
   return html`
-    <${Card} title="Your examples${list?.total ? ` (${number(list.total)})` : ""}" aside=${all}>
-      <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
-      ${!list?.total && html`<${Empty}>${list ? "You have submitted none." : "Loading…"}<//>`}
-      ${list?.submissions.map((one) => html`
-        <article key=${one.id} class="submission">
-          <div class="row">
-            <span class="state ${STATUS[one.status][0]}">${STATUS[one.status][1]}</span>
-            <time class="muted note">${moment(one.unix_s)}</time>
-            <button class="quiet" disabled=${busy} onClick=${() => withdraw(one.id)}>Withdraw</button>
-          </div>
-          <${Example} example=${one.example} />
-        </article>`)}
-      ${list?.more && html`<button class="more" onClick=${() => load(list.submissions)}>Show more</button>`}
+    <${Card} title="Your examples${list?.submissions.some((one) => one.document) ? " and documents" : ""}${list?.total ? ` (${number(list.total)})` : ""}" aside=${all}>
+      <${Failure} error=${error} /><p role="status">${said}</p>
+      ${list?.total === 0 && html`<${Empty}>You have submitted none.<//>`}
+      ${list?.submissions.map((one) => html`<${Submission} key=${one.id} one=${one} actions=${actions(one)} />`)}${end}
     <//>`;
 }
 
@@ -111,5 +114,8 @@ function Profile({ me }) {
 
 export function Examples({ me }) {
   const [changes, setChanges] = useState(0);
-  return html`<${Writing} me=${me} onSubmitted=${() => setChanges(changes + 1)} /><${Profile} key=${`${me.waits_for}`} me=${me} /><${Own} me=${me} changes=${changes} />`;
+  const [editing, setEditing] = useState();
+  return html`
+    <${Writing} me=${me} editing=${editing} onDone=${() => (setEditing(), setChanges(changes + 1))} />
+    <${Profile} key=${`${me.waits_for}`} me=${me} /><${Own} me=${me} changes=${changes} onEdit=${setEditing} />`;
 }

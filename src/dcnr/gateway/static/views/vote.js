@@ -1,13 +1,14 @@
 // A blind vote: two answers without names, the tally, and the check that a person's ballots are in it.
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
-import { ask, events, send, useAction } from "../live.js";
+import { useDraft } from "../drafts.js";
+import { ask, events, send, useAction, usePolling } from "../live.js";
 import { Markdown } from "../markdown.js";
 import { Banner, Card, Empty, Facts, Failure, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
+import { Sources } from "../sources.js";
 import { Waits } from "../standbys.js";
 import { count, number, sentence } from "../words.js";
 
-const REFRESH_MS = 15000;
 const PICKS = { a: "A is better", tie: "Tie", b: "B is better" };
 const OUTCOMES = { open: ["starting", "Open"], won: ["finished", "The candidate has won"], lost: ["failed", "The candidate has not won"], closed: ["stopped", "Closed without a winner"] };
 const percent = (share) => `${Math.round(1000 * share) / 10}\u00a0%`;
@@ -18,29 +19,31 @@ const picksOf = (me, tally) => JSON.parse(localStorage.getItem(picksItem(me, tal
 
 function Ballot({ me, tally, onTally }) {
   const [pair, setPair] = useState(null);
+  const [question, setQuestion] = useDraft(me, "vote");
   const [draw, drawing] = useAction(async (body) => {
     for await (const drawn of events(await ask("api/v1/vote/pair", { body }))) {
       if (drawn.error) throw drawn.error;
-      return setPair(drawn);
+      return setPair({ ...drawn, typed: Boolean(body.question) });
     }
     throw new Error("the connection broke: ask again");
   });
   const [cast, casting] = useAction(async (pick) => {
     const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick });
     localStorage.setItem(picksItem(me, tally), JSON.stringify({ ...picksOf(me, tally), [pair.receipt]: pick }));
+    if (pair.typed) setQuestion();
     setPair(null);
     onTally(counted);
   });
-  const own = (event) => (event.preventDefault(), draw({ question: event.target.elements.question.value }));
+  const own = (event) => (event.preventDefault(), draw({ question }));
   return html`
     <${Card} title="Which answer is better?" aside=${html`<span class="muted">${tally.own.left} of ${tally.quota} ballots left</span>`}>
       ${pair
         ? html`
-          <${Example} example=${{ prompt: pair.prompt }} />
+          <${Example} example=${{ prompt: pair.prompt }} /><${Sources} sources=${pair.sources} />
           <div class="pair">
             ${["a", "b"].map((side) => html`
               <section class="said" aria-label="Answer ${side.toUpperCase()}">
-                <b>Answer ${side.toUpperCase()}</b><${Markdown} text=${pair[side].text} />
+                <b>Answer ${side.toUpperCase()}</b><${Markdown} text=${pair[side].text} sources=${pair.sources} />
                 ${pair[side].cut && html`<p class="muted note">It has reached the length limit.</p>`}
               </section>`)}
           </div>
@@ -49,10 +52,10 @@ function Ballot({ me, tally, onTally }) {
           ${casting.error && html`<button class="quiet start" onClick=${() => setPair(null)}>Ask another question</button>`}`
         : html`
           <form class="column" onSubmit=${own}>
-            <label class="field">Your question<textarea name="question" rows="2" required disabled=${drawing.busy} /></label>
+            <label class="field">Your question<textarea name="question" rows="2" required disabled=${drawing.busy} value=${question} onInput=${(event) => setQuestion(event.target.value)} /></label>
             <div class="row verdicts">
               <button disabled=${drawing.busy}>Ask both</button>
-              <button type="button" class="quiet" disabled=${drawing.busy} onClick=${() => draw({ held_out: true })}>Take a held-out question</button>
+              <button type="button" class="quiet" disabled=${drawing.busy} onClick=${() => draw({ held_out: true })}>Take a test question</button>
             </div>
           </form>
           <p role="status">${drawing.busy && "Both models are answering. The first pair takes longer, while they load."}</p>
@@ -73,7 +76,7 @@ function Tally({ tally }) {
       ${tally.outdated && html`<${Banner} tone="warning" title="${tally.current} is not the current release any more.">A win only counts against that one.<//>`}
       <${Facts} large rows=${[
         ["Prefer the candidate", tally.share === null ? "–" : percent(tally.share)],
-        [`${100 - 100 * tally.alpha} % interval`, `${percent(low).slice(0, -2)}–${percent(high)}`],
+        [`Likely range (${100 - 100 * tally.alpha} % sure)`, `${percent(low).slice(0, -2)}–${percent(high)}`],
         ["People have voted", `${tally.voters} of ${tally.electorate}`],
         ["More ballots needed, at least", open && number(tally.needed)],
       ]} />
@@ -83,7 +86,7 @@ function Tally({ tally }) {
       <p class="row spread muted note" aria-hidden="true"><span>current is better</span><span>50 %</span><span>candidate is better</span></p>
       <p class="muted">
         ${count(tally.for_candidate, "ballot")} for the candidate, ${tally.for_current} against, ${tally.ties} tied.
-        ${open && ` To win, it needs the whole interval above 50 %${lacking > 0 ? `, and ballots from ${count(lacking, "more voter")}` : ""}.`}
+        ${open && ` To win, it needs the whole range above 50 %${lacking > 0 ? `, and ballots from ${count(lacking, "more voter")}` : ""}.`}
         ${tally.outcome === "won" && !tally.promoted && " It becomes the current model when it is promoted."}
       </p>
     <//>`;
@@ -122,11 +125,7 @@ export function Vote({ me }) {
     const [before, next] = [cast.current, await send("api/v1/vote")];
     if (cast.current === before) setTally(next); // Otherwise the reply to a ballot has overtaken this one.
   });
-  useEffect(() => {
-    load();
-    const timer = setInterval(() => document.hidden || load(), REFRESH_MS);
-    return () => clearInterval(timer);
-  }, []);
+  usePolling(load, []);
   if (!tally?.vote) return html`<${Card} title="Vote"><${Empty}>${tally ? "There has been no vote yet." : "Loading…"}<//><${Failure} error=${error} /><//>`;
   const obstacle = me.nobody ?? tally.own.obstacle;
   return html`

@@ -1,0 +1,87 @@
+"""``dcnr examples``: producers list, search, remove and reopen what people have submitted."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.mirror import tell_mirrored
+from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, warn
+
+app = typer.Typer(help="List, remove and reopen the examples that people have submitted.", no_args_is_help=True)
+
+SubmissionArgument = Annotated[str, typer.Argument(metavar="NUMBER|ID", help="As `dcnr examples list` shows it.")]
+ReasonOption = Annotated[str, typer.Option(help="Why. It is logged, and the author sees that of a removal.")]
+_LOG = ("time", "action", "by", "via", "reason")
+
+
+@app.command("list")
+def list_examples(
+    search: Annotated[str, typer.Option(metavar="TEXT", help="Only those that contain this text.")] = "",
+    status: Annotated[str, typer.Option(help="Only pending, approved, rejected, removed or withdrawn ones.")] = "",
+    documents: Annotated[bool, typer.Option("--documents", help="List documents instead of examples.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """List the submitted examples with their authors, the newest first."""
+    with open_client(network) as net:
+        found = list(net.submissions(status=status, text=search, documents=documents))
+    if json:
+        print_json(*found)
+    else:
+        rows = ((one["number"], one["status"], one["author"], moment(one["unix_s"]), _preview(one)) for one in found)
+        print_table(("number", "status", "author", "submitted", "name" if documents else "question"), rows)
+
+
+def _preview(submission: dict[str, Any]) -> str:
+    example, document = submission["example"], submission.get("document")
+    return f"{example['prompt'][-1]['content'] if example else document['name'] if document else '':.80}"
+
+
+@app.command("show")
+def show(submission: SubmissionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
+    """Show an example's text, and the log of who has reviewed, removed or reopened it."""
+    with open_client(network) as net:
+        one = net.submission(submission)
+    if json:
+        print_json(one)
+        return
+    example, history = one["example"] or {"prompt": (), "rejected": "", "chosen": ""}, one["history"]
+    fields = {name: one[name] for name in ("number", "id", "status", "author")} | {"submitted": moment(one["unix_s"])}
+    fields |= {f"{at}. {said['role']}": said["content"] for at, said in enumerate(example["prompt"], 1)}
+    fields |= {"document": one.get("document") and _preview(one), "bad": example["rejected"], "good": example["chosen"]}
+    print_fields({name: value for name, value in fields.items() if value})
+    log = (it | {"time": moment(it["unix_s"]) if it["unix_s"] else "", "by": it["by"] or "local"} for it in history)
+    print_table(_LOG, ([entry[column] for column in _LOG] for entry in log))
+
+
+@app.command("remove")
+def remove(
+    submission: SubmissionArgument,
+    reason: ReasonOption = "",
+    delete: Annotated[bool, typer.Option("--delete", help="Also delete the text. That cannot be undone.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Leave an example out of all new datasets, and name the frozen ones that still hold it."""
+    _moderate(submission, "delete" if delete else "remove", reason, network, json)
+
+
+@app.command("reopen")
+def reopen(
+    submission: SubmissionArgument, reason: ReasonOption = "", network: NetworkOption = None, json: JsonOption = False
+) -> None:
+    """Send a rejected or removed example to review again."""
+    _moderate(submission, "reopen", reason, network, json)
+
+
+def _moderate(submission: str, action: str, reason: str, network: str | None, json: bool) -> None:
+    with open_client(network) as net:
+        reply = net.moderate(submission, action, reason=reason)
+        print_result(json, reply, "number {number} is {status}".format_map(reply["submission"]))
+        if datasets := ", ".join(reply["datasets"]):
+            warn(f"frozen datasets that still hold its text: {datasets}. `dcnr data delete` deletes a dataset")
+        tell_mirrored(net, "people")

@@ -1,0 +1,89 @@
+// What the views of authors, reviewers and producers share: a submission, lists of them, and the dialog for a reason.
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { useDraft } from "./drafts.js";
+import { useAction } from "./live.js";
+import { Failure, Search, useSome } from "./parts.js";
+import { Example } from "./sharing.js";
+import { count, moment } from "./words.js";
+
+export const STATUS = {
+  waiting: ["", "Waits for the store"], pending: ["starting", "Waits for review"], approved: ["finished", "Approved"],
+  rejected: ["failed", "Rejected"], removed: ["failed", "Removed"], withdrawn: ["stopped", "Text deleted"],
+};
+const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplicate"];
+const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
+const PASSAGES_AT_ONCE = 10;
+
+// A document's passages as plain text. Lists only have the first one.
+function DocumentText({ document: { name, title, passages, count: total } }) {
+  const [wanted, setWanted] = useState("");
+  const found = passages.filter(({ heading, text }) => `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()));
+  const [shown, more] = useSome(found, PASSAGES_AT_ONCE);
+  return html`
+    <div class="example">
+      <p><b><bdi>${title}</bdi></b> <span class="muted note"><bdi>${name}</bdi>, ${wanted && `${found.length} of `}${count(total, "passage")}</span></p>
+      ${passages.length > PASSAGES_AT_ONCE && html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`}
+      ${shown.map(({ heading, page, text }) => html`<div class="said"><b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b><p dir="auto">${text}</p></div>`)}${more}
+    </div>`;
+}
+
+export const Content = ({ one }) =>
+  one.document ? html`<${DocumentText} key=${one.id} document=${one.document} />` : one.status !== "withdrawn" && html`<${Example} example=${one.example} />`;
+
+// An entry of a list. `actions`: buttons for its first row. `children` follow its content.
+export const Submission = ({ one, actions, children }) => html`
+  <article class="submission">
+    <div class="row">
+      ${one.status && html`<span class="state ${STATUS[one.status][0]}">${STATUS[one.status][1]}</span>`}
+      <time class="muted note">${moment(one.unix_s)}</time>${actions}
+    </div>
+    ${one.reasons?.map((reason) => html`<p><b>Reason:</b> <bdi>${reason}</bdi></p>`)}
+    <${Content} one=${one} />${children}
+  </article>`;
+
+// A list whose pages `fetchPage(last)` returns, given the last submission so far. It starts anew when `inputs` change.
+// Returns the newest page with all submissions so far, the end of the list, and a function that replaces the submissions and loads more.
+export function usePages(fetchPage, inputs) {
+  const [{ list, error }, setState] = useState({});
+  const newest = useRef(0);
+  async function load(old) {
+    const [request, shown] = [++newest.current, old?.submissions ?? []];
+    const outcome = await fetchPage(shown.at(-1)).then(
+      // The numbers of examples that wait at a standby change when an older one is withdrawn.
+      (page) => ({ list: { ...page, submissions: [...shown, ...page.submissions.filter(({ id }) => !shown.some((one) => one.id === id))] } }),
+      (failure) => ({ list: old, error: failure.message }),
+    );
+    if (request === newest.current) setState(outcome);
+  }
+  useEffect(() => void load(), inputs);
+  const end = html`
+    ${!list && !error && html`<p class="empty">Loading…</p>`}<${Failure} error=${error} />
+    ${(error || list?.more) && html`<button class="more" onClick=${() => load(list)}>${error ? "Try again" : "Show more"}</button>`}`;
+  return [list, end, (submissions, reload = true) => (reload ? load({ ...list, submissions }) : setState({ list: { ...list, submissions } }))];
+}
+
+// Asks for the reason of an `action`, such as "Reject", on the submission `id`. It stays open if `onReason` fails.
+export function Reason({ me, id, action, onReason, onClose, children }) {
+  const dialog = useRef();
+  const [typed, setTyped] = useDraft(me, `reason/${id}`);
+  const [submit, { busy, error }] = useAction(async (chosen) => {
+    await onReason([chosen, typed.trim()].filter(Boolean).join(": "));
+    setTyped(), onClose();
+  });
+  useLayoutEffect(() => dialog.current.showModal(), []);
+  return html`
+    <dialog ref=${dialog} aria-label=${action} onClose=${onClose}>
+      <h2>${action}: why?</h2>
+      <p class="muted">${children} The author sees the reason, but not your name. It stays in the log, so quote nothing private.</p>
+      <div class="row verdicts">${REASONS.map((text) => html`<button class="quiet" disabled=${busy} onClick=${() => submit(text)}>${text}</button>`)}</div>
+      <label class="field">Or in your own words<textarea rows="2" maxlength=${REASON_CHARACTERS} value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>
+      <${Failure} error=${error} />
+      <div class="row end">
+        <button class="quiet" onClick=${onClose}>Cancel</button>
+        <button disabled=${busy || !typed.trim()} onClick=${() => submit()}>${action}</button>
+      </div>
+    </dialog>`;
+}
+
+// Says which datasets keep the text of a submission that was removed or withdrawn.
+export const keptBy = ({ datasets = [] }) => (datasets.length ? ` These datasets still hold its text: ${datasets.join(", ")}.` : "");
