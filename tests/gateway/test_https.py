@@ -1,6 +1,7 @@
 """HTTPS behind the proxies of the guide, and with a certificate that is renewed."""
 
 import asyncio
+import io
 import json
 import ssl
 
@@ -46,6 +47,10 @@ async def test_a_recipe_passes_on_keys_streams_and_uploads(proxy, language, tmp_
                     body.seek(0)
                     async with session.post(CHAT, data=body, headers=key) as response:
                         assert response.status == status
+            # A document may be larger. This gateway has no people, so it reads the body and finds no route.
+            document = io.BytesIO(bytes(LIMITS.document_upload_bytes))
+            async with session.post("/api/v1/documents/upload", data=document, headers=key) as response:
+                assert response.status == 404
 
 
 @PROXIES

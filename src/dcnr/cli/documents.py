@@ -154,7 +154,7 @@ def search(
             sources = await library.search(" ".join(words), limit)
         for number, source in enumerate(sources, 1):
             one = source.passage
-            place = ", ".join(filter(None, (source.name, one.heading, one.page and f"page {one.page}")))
+            place = ", ".join(filter(None, (source.name, one.heading, f"page {one.page}" if one.page else "")))
             print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{one.text}\n")
         if not sources:
             warn(f"No passage of the {count:,} documents fits.")
