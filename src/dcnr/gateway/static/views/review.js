@@ -22,7 +22,7 @@ function Queue({ me }) {
   // The browser keeps no text of these submissions, because their authors may withdraw it.
   const [recent, setRecent] = useDraft(me, "reviews", []);
   const shown = queue?.next;
-  const show = (next) => (setQueue(next), reportWaiting(next.waiting), scrollTo(0, 0));
+  const show = (next) => (setRejecting(false), setQueue(next), reportWaiting(next.waiting), scrollTo(0, 0));
   async function judge(verdict) {
     show(await send("api/v1/review", { ...(verdict && { submission: shown.id, ...verdict }), after: shown?.number ?? 0, documents: true }));
     if (verdict) setRecent([{ id: shown.id, ...verdict, isDocument: Boolean(shown.document), unixS: Date.now() / 1000 }, ...recent.filter(({ id }) => id !== shown.id)].slice(0, UNDOABLE));
