@@ -57,7 +57,7 @@ function Queue({ me }) {
           </div>`
         : html`<${Empty}>${queue ? nothing : "Loading…"}<//>${queue && needed > 0 && html`<button class="quiet start" onClick=${() => act(judge)}>Look again</button>`}`}
       <${Failure} error=${error} />
-      ${rejecting && html`<${Reason} me=${me} id=${shown.id} action="Reject" onReason=${(reason) => judge({ approve: false, reason })} onClose=${() => setRejecting(false)} />`}
+      ${rejecting && shown && html`<${Reason} me=${me} id=${shown.id} action="Reject" onReason=${(reason) => judge({ approve: false, reason })} onClose=${() => setRejecting(false)} />`}
     <//>
     ${recent.length > 0 && html`
       <${Card} title="Your last reviews">
