@@ -107,9 +107,8 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
             if example.passages:
                 added.append(example.prompt[-1]["content"].replace(plain.prompt[-1]["content"], "", 1))
     name = f"{DATASET}-v{first.version}"
-    tell(
-        f"freezing dataset {name}: {len(train) + len(validation):,} approved examples, of which {len(validation):,} are held out{pending}"
-    )
+    count = len(train) + len(validation)
+    tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
     return Snapshot(
         splits=ChatSplits(name=name, train=train, validation=validation),
         version=first.version,

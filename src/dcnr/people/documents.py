@@ -21,6 +21,7 @@ PASSAGES_INSTRUCTION = (
     "Answer in one short sentence from the passages, followed by the passage's number in square brackets."
 )
 """Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens."""
+CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,7 +12,7 @@ from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import PASSAGE_ID, Passage, with_passages
+from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, with_passages
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -55,7 +54,7 @@ class RatedExample:
         """Returns the example with its passages in the last question, as in serving. Those that are not ``known`` are left out, and the
         others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
         left = {number: known[id] for number, id in enumerate(self.passages, 1) if id in known}
-        cited = re.findall(r"\d+", " ".join(re.findall(r"\[\d+(?:, ?\d+)*\]", self.chosen or self.rejected)))
+        cited = ",".join(CITATION.findall(self.chosen or self.rejected)).replace(" ", "").split(",")
         gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
         if gone and not (left and gone.isdisjoint(cited)):
             return None

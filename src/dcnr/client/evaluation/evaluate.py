@@ -116,8 +116,7 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
     shown: list[Example] = []
     beyond = scored_bytes = 0
     template = target.model.release.chat_template if target.model.release else ""
-    reasons = is_chat and reasoning_markers(template, "")
-    tokenizer = await client.tokenizer_of(target.model.tokenizer)
+    tokenizer, reasons = await client.tokenizer_of(target.model.tokenizer), is_chat and reasoning_markers(template, "")
 
     async def examples(context: int) -> AsyncGenerator[Example]:
         nonlocal beyond, scored_bytes

@@ -52,11 +52,10 @@ class Promotion:
     async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList:
         """Rolls a model back from a release, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
         await self._rule.fresh()
-        votes = await self._rule.votes.fresh()
+        voted = (await self._rule.votes.fresh()).about(self._state.current) is not None
         model, id, force, promoted = message.model, message.release, message.force, self._state.promoted
         current = self._state.current
         # A vote is about `current`, whatever the models: its winner returns to what it replaced, and stays if another model is rolled back.
-        voted = votes.about(current) is not None
         returning = self._state.previous if current == id and (voted or message.across_models) else ""
         target = returning or (current if voted and current != id else "")
         while promoted.get(model, [""])[-1] == id:
