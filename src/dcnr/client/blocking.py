@@ -340,7 +340,6 @@ class Client(Blocking[AsyncClient]):
 
     add_document = waits(AsyncClient.add_document)
     documents = waits(AsyncClient.documents)
-    moderate = waits(AsyncClient.moderate)
     add_person = waits(AsyncClient.add_person)
     people = waits(AsyncClient.people)
     remove_person = waits(AsyncClient.remove_person)
