@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from dcnr.protocol import messages as m
 from tests.dashboard.browser import browser, shows
 from tests.gateway.serving import Model, served
@@ -46,6 +48,7 @@ TALLY = {
 }
 
 
+@pytest.mark.trial(long=True)
 async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_the_tab_is_visible():
     orchestrator = Voting()
     async with (

@@ -11,7 +11,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, warn
 
-app = typer.Typer(help="List, remove and reopen the examples that people have submitted.", no_args_is_help=True)
+app = typer.Typer(help="List, remove and reopen people's examples.", no_args_is_help=True)
 
 SubmissionArgument = Annotated[str, typer.Argument(metavar="NUMBER|ID", help="As `dcnr examples list` shows it.")]
 ReasonOption = Annotated[str, typer.Option(help="Why. It is logged, and the author sees that of a removal.")]
@@ -43,7 +43,7 @@ def _preview(submission: dict[str, Any]) -> str:
 
 @app.command("show")
 def show(submission: SubmissionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Show an example's text, and the log of who has reviewed, removed or reopened it."""
+    """Show an example's text, and the log of who did what."""
     with open_client(network) as net:
         one = net.submission(submission)
     if json:
@@ -66,7 +66,7 @@ def remove(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Leave an example out of all new datasets, and name the frozen ones that still hold it."""
+    """Leave an example out of new datasets. Frozen ones that still hold it are named."""
     _moderate(submission, "delete" if delete else "remove", reason, network, json)
 
 
