@@ -85,6 +85,10 @@ async def cites(tab, model, club):
 async def goes_on_beyond_the_context(tab, model, club):
     page, model.says = tab.page, "Yes."
     await tab.press("New chat")
+    await tab.say("Pool? " + "." * (model.context - 50))
+    await shows(page, "Your message left no room for passages")
+    assert await page.locator(".sources").count() == 0
+    await tab.press("New chat")
     await tab.say("Xylophone?")
     await shows(page, "Nothing in the documents fits")
     await page.get_by_label("Use the documents").uncheck()

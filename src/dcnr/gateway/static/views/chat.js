@@ -73,7 +73,8 @@ async function complete(chat, messages, library, signal, show) {
     let finish;
     for await (const { choices, error, uncertified, sources, omitted_messages: omitted } of events(await ask("v1/chat/completions", { body, signal }))) {
       if (error) throw error;
-      if (sources) answer = { ...answer, passages: idsOf(sources) };
+      if (sources?.length === 0 && answer.passages?.length) answer = { ...answer, passages: undefined, note: "Your message left no room for passages of the documents." };
+      else if (sources) answer = { ...answer, passages: idsOf(sources) };
       if (omitted) answer = { ...answer, first: messages.indexOf(prompt.filter((one) => one.role !== "system")[omitted]) };
       if (uncertified?.length) answer = { ...answer, untrusted: true };
       finish = choices[0].finish_reason;
@@ -184,7 +185,7 @@ export function Chat({ me, state }) {
           <${Failure} error=${storage.isFull() && "this browser's storage is full, so new text is not kept: export and delete old conversations"} />
         </div>
         <div class="switches muted note">
-          ${library.documents > 0 && check("documents", chat.documents !== false, "Use the documents")}
+          ${(library.documents > 0 || shown.some((one) => one.passages)) && check("documents", chat.documents !== false, "Use the documents")}
           ${serving.thinking_switch && check("think", Boolean(chat.think), "Think first (slower)")}
           ${first > 0 && html`<span role="status">The model no longer sees the first ${count(first, "message")}.</span>`}
         </div>

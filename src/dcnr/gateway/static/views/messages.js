@@ -49,7 +49,7 @@ export function Answer({ me, draft, message, busy, onRetry, onRate }) {
   return html`
     <div class="message assistant">
       ${message.reasoning && html`<details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`}
-      ${message.content ? html`<${Markdown} text=${message.content} sources=${message.passages && sources} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
+      ${message.content ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
       <${Failure} error=${message.error || error} />
       ${message.passages?.length === 0 ? html`<p class="muted note">Nothing in the documents fits this question, so the answer is not based on them.</p>` : html`<${Sources} sources=${sources} />`}
       ${message.untrusted && html`<${Untrusted} />`}

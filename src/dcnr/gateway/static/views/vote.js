@@ -76,7 +76,7 @@ function Tally({ tally }) {
       ${tally.outdated && html`<${Banner} tone="warning" title="${tally.current} is not the current release any more.">A win only counts against that one.<//>`}
       <${Facts} large rows=${[
         ["Prefer the candidate", tally.share === null ? "–" : percent(tally.share)],
-        [`Likely range (${100 - 100 * tally.alpha} % sure)`, `${percent(low).slice(0, -2)}–${percent(high)}`],
+        [`Likely range (${100 - 100 * tally.alpha}\u00a0% sure)`, `${percent(low).slice(0, -2)}–${percent(high)}`],
         ["People have voted", `${tally.voters} of ${tally.electorate}`],
         ["More ballots needed, at least", open && number(tally.needed)],
       ]} />
