@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import sqlite3
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -188,3 +189,19 @@ async def test_without_searches_a_late_text_is_indexed_and_a_removed_one_deleted
     await asyncio.to_thread(until, lambda: not stored())
     watching.cancel()
     await asyncio.wait([watching])
+
+
+async def test_an_index_whose_removal_was_interrupted_is_rebuilt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await opened(store := Store(**CLUB), tmp_path)
+
+    class Interrupted(sqlite3.Connection):
+        def executescript(self, script: str, /) -> sqlite3.Cursor:
+            return super().executescript("" if "VACUUM" in script else script)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=Interrupted))
+        index.Index(tmp_path, "").remove([store.documents.pop("board")[1]])
+    assert await names(await opened(store, tmp_path), "swimming") == ["pool"]
+    assert (reads(store), b"Anna Berg" in (tmp_path / "index.sqlite").read_bytes()) == (5, False)

@@ -18,6 +18,7 @@ Search = Callable[..., list[str]]
 SCRIPTS = {
     "plural": ("Boats need trailers.", "trailer for a boat"),
     "tense": ("The committee studied parking.", "Who studies where we park?"),
+    "hyphen": ("Send an E-Mail.", "email"),
     "accents": ("Le CAFÉ de l'Hôtel ferme tôt.", "cafe hotel"),
     "decomposed": ("Příští schůze", "Pr\u030ci\u0301s\u030cti\u0301"),
     "german": ("Die Mitgliedsbeiträge zahlt man in der Straße.", "Wie hoch ist der Beitrag?"),
@@ -75,7 +76,7 @@ def test_another_form_of_a_word_is_found(scripts: Search, name: str) -> None:
 
 def test_other_terms_need_another_format() -> None:
     digest = hashlib.sha256(str([terms(" ".join(pair)) for pair in SCRIPTS.values()]).encode()).hexdigest()[:8]
-    assert (FORMAT.split()[0], digest) == ("2", "eb22a4e4")
+    assert (FORMAT.split()[0], digest) == ("3", "887cdb6b")
 
 
 @pytest.mark.parametrize(
@@ -140,6 +141,8 @@ def test_a_long_message_is_bounded_and_its_question_is_found(club: Search) -> No
         (["Where is the swimming pool?", "Thanks!", "What does it cost?", "And when does it close?"], "pool"),
         (["Where is the swimming pool?", "Is it heated?"], "pool"),
         (["Where is the swimming pool?", "Tell me more"], "pool"),
+        (["Where is the swimming pool?", "How much?"], "pool"),
+        (["Where is the swimming pool?", "Who are you?"], None),
         (["Where is the swimming pool?", "Who is the treasurer?"], "board"),
         (["Where is the swimming pool?", "And the library?"], "library"),
         (["Where is the swimming pool?", "How long can I keep library books?", "When does it close?"], "library"),

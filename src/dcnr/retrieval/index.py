@@ -15,7 +15,7 @@ from dcnr.people.documents import DocumentText, Passage
 from dcnr.platform import files
 from dcnr.retrieval.terms import terms
 
-FORMAT = f"2 {unicodedata.unidata_version}"
+FORMAT = f"3 {unicodedata.unidata_version}"
 """Version of the tables and of the terms. FTS5 can only delete a row if it is given the terms that were inserted."""
 _SCHEMA = """PRAGMA journal_mode = WAL; BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS about (format, network);
@@ -25,6 +25,8 @@ CREATE INDEX IF NOT EXISTS by_id ON passages (id);
 CREATE INDEX IF NOT EXISTS by_document ON passages (document);
 CREATE VIRTUAL TABLE IF NOT EXISTS postings USING fts5 (terms, content='', tokenize=ascii);
 CREATE VIRTUAL TABLE IF NOT EXISTS vocabulary USING fts5vocab (postings, row);"""
+_RARE_MERGES = "INSERT INTO postings (postings, rank) VALUES ('automerge', 16), ('crisismerge', 32)"
+"""With the defaults of FTS5, the time of indexing grows faster than the number of passages."""
 _NOT_DAMAGE = "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_BUSY"
 
 
@@ -64,7 +66,7 @@ class Index:
         try:
             files.make_private_folder(self.folder)
             with closing(sqlite3.connect(self.folder / "index.sqlite", timeout=60)) as db, db:
-                db.executescript("PRAGMA synchronous = NORMAL; PRAGMA secure_delete = ON")
+                db.executescript("PRAGMA synchronous = NORMAL; PRAGMA secure_delete = OFF; PRAGMA cache_size = -32000")
                 yield db
         except (OSError, sqlite3.Error) as error:
             damaged = isinstance(error, sqlite3.Error) and not getattr(error, "sqlite_errorname", "").startswith(
@@ -78,7 +80,9 @@ class Index:
         """Creates the index if it is missing, and returns the ids of its documents."""
         with self.connect() as db:
             db.executescript(_SCHEMA)
-            db.execute("INSERT INTO about SELECT ?, ? WHERE NOT EXISTS (SELECT * FROM about)", (FORMAT, self.network))
+            if not db.execute("SELECT * FROM about").fetchone():
+                db.execute("INSERT INTO about VALUES (?, ?)", (FORMAT, self.network))
+                db.execute(_RARE_MERGES)
             if db.execute("SELECT * FROM about").fetchone() != (FORMAT, self.network):
                 raise CorruptObject(f"the search index in {self.folder} is of another version or network")
             return frozenset(id for (id,) in db.execute("SELECT id FROM documents"))
@@ -104,8 +108,8 @@ class Index:
                 db.executemany("INSERT INTO postings (postings, rowid, terms) VALUES ('delete', ?, ?)", rows)
                 db.execute("DELETE FROM passages WHERE document = ?", (id,))
             db.execute("INSERT INTO postings (postings) VALUES ('optimize')")
-            db.commit()
-            db.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+            db.execute("UPDATE about SET format = ''")  # After a crash before the end, the file is deleted.
+            db.executescript(f"VACUUM; UPDATE about SET format = '{FORMAT}'; PRAGMA wal_checkpoint(TRUNCATE)")
 
     def delete(self) -> None:
         for file in self.folder.glob("index.sqlite*"):

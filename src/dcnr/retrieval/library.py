@@ -24,7 +24,7 @@ _PATIENCE_S = 2.0
 """Time for which a search waits for an orchestrator, and for an update of the index that has just begun."""
 _POLL_S = 20.0
 """Time after which a gateway without searches learns of new and removed documents."""
-_BATCH_BYTES = 1 << 20
+_BATCH_BYTES = 4 << 20
 
 
 class Library:

@@ -16,7 +16,7 @@ FIT = 0.3
 FIT_WORDS = 2.0
 """Weight that is enough for any question, in words that only one passage has. A long message says much that no passage does."""
 _CANDIDATES = 15
-_POSTINGS = 8000
+_POSTINGS = 5000
 """Number of postings that FTS5 scores, of the rarest terms. Common terms would take most of the time, and hardly change the candidates."""
 _TURNS = 4
 """Earlier questions in which the topic is looked for."""

@@ -14,6 +14,7 @@ _INDIC = "\u0900-\u0963\u0970-\u0dff\u0f40-\u0fbc"
 """Scripts whose vowels are combining marks, at which ``\\w`` would end a word."""
 _WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]+|[{_INDIC}]+)+")
 _THOUSANDS = re.compile(r"(?<=[0-9])[,.' ](?=[0-9]{3}\b)")
+_HYPHENATED = re.compile(r"\b([a-z]{1,3})-([a-z]+)")
 _IGNORED = re.compile("[\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0640\u064b-\u065f\u0670\u00ad\u200c\u200d]")
 """Accents, the optional vowels of Hebrew and Arabic, soft hyphens and joiners."""
 _LETTERS = dict(zip("ıłøđىیکةךםןףץ", "ilodييكهכמנפצ", strict=True))
@@ -34,8 +35,8 @@ def fold(text: str) -> str:
 
 
 def words(text: str) -> list[str]:
-    """Splits folded text into words, numbers, and runs of a script without spaces."""
-    return _WORD.findall(_THOUSANDS.sub("", text))
+    """Splits folded text into words, numbers, and runs of a script without spaces. "e-mail" is also "email"."""
+    return _WORD.findall(_HYPHENATED.sub(r"\1 \2 \1\2", _THOUSANDS.sub("", text)))
 
 
 def word_terms(word: str) -> tuple[str, ...]:
