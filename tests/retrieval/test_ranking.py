@@ -143,6 +143,8 @@ def test_a_long_message_is_bounded_and_its_question_is_found(club: Search) -> No
         (["Where is the swimming pool?", "Tell me more"], "pool"),
         (["Where is the swimming pool?", "How much?"], "pool"),
         (["Where is the swimming pool?", "Who are you?"], None),
+        (["Where is the swimming pool?", "¿Qué es la fotosíntesis?"], None),
+        (["Where is the swimming pool?", "Ist es beheizt?"], "pool"),
         (["Where is the swimming pool?", "Who is the treasurer?"], "board"),
         (["Where is the swimming pool?", "And the library?"], "library"),
         (["Where is the swimming pool?", "How long can I keep library books?", "When does it close?"], "library"),

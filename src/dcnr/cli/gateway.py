@@ -227,7 +227,8 @@ def gateway(
     allow_origin: AllowOriginOption = "",
     serve_precision: ServePrecisionOption = "",
     home: Annotated[
-        Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
+        Path | None,
+        typer.Option(help="Folder for the log, the keys and the search index. Default: ~/.local/state/dcnr/gateway."),
     ] = None,
 ) -> None:
     """Serve the OpenAI-compatible API, chat page and dashboard."""

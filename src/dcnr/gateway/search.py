@@ -16,8 +16,10 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     library, limit = people_of(request).library, fields.integer("limit", 3, 1, 20)
     messages = [{"role": one.text("role"), "content": one.text("content")} for one in fields.objects("messages")]
     asked = messages or fields.text("query")
-    found = await library.search(asked, limit) if asked else await library.refresh()
-    sources = [source.to_json() | {"number": number} for number, source in enumerate(found or (), 1)]
+    if not asked:
+        await library.refresh()
+    found = await library.search(asked, limit) if asked else []
+    sources = [source.to_json() | {"number": number} for number, source in enumerate(found, 1)]
     return {
         "sources": sources,
         "documents": library.count,

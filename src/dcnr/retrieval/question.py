@@ -38,6 +38,9 @@ def read_question(text: str) -> Question:
         for term in (parts := word_terms(word)):
             weights[term] += count / len(parts)
     count = round(sum(weights.values()))
-    pronoun, continuation, courtesy = (given.keys() & listed for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY))
+    telling = given.keys() - language  # "es" is a pronoun in German, but not in Spanish.
+    pronoun, continuation, courtesy = (
+        telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
+    )
     refers_back = (pronoun and count <= 3) or (continuation and count <= 1) or (0 < len(given) <= 2 and not weights)
     return Question(dict(weights), bool(refers_back and (weights or not courtesy)))

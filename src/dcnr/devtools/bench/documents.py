@@ -20,13 +20,14 @@ from dcnr.data.documents.passages import Block, cut
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, short_figure
 from dcnr.devtools.bench.processes import call, peak_bytes
 from dcnr.devtools.bench.serve_load import complete, connected, serving
+from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.errors import UsageError
+from dcnr.huggingface import read_pretrained
 from dcnr.people.documents import DocumentText, Passage
 from dcnr.retrieval.index import Index
 from dcnr.retrieval.library import Library
 from dcnr.retrieval.ranking import rank
 from dcnr.roles.client import connect, connect_async
-from dcnr.roles.pretrained import pretrained
 
 QUESTIONS = 50
 PAGES = 10_000
@@ -65,7 +66,7 @@ def _search(file: Path, index: Index) -> Iterator[Figure]:
 def _answers(file: Path, model: str) -> Iterator[Figure]:
     documents, questions = _xquad(file)
     drawn = [one for _, one in random.Random(0).sample(questions, min(QUESTIONS, len(questions)))]
-    with serving(pretrained(model), 1, 2, gateway=True) as local, connect(local.address) as client:
+    with serving(read_pretrained(model_folder(model)), 1, 2, gateway=True) as local, connect(local.address) as client:
         for document in documents:
             client.add_document(document)
         for search in True, False:
