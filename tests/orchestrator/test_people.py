@@ -315,25 +315,17 @@ def test_a_vote_without_a_candidate_is_only_checked():
     assert "still open" in orchestrator.ask(check).reason
 
 
-@pytest.mark.parametrize(
-    ("promoted", "winner", "rollbacks", "currents"),
-    [
-        ("a1 b1", "", "current", "a1"),
-        ("b0 a1 b1 a2", "", "current current current", "b1 a1 b0"),
-        ("a1 b1", "", "b", "b0"),
-        ("a1 b1", "b1", "b", "a1"),
-        ("a1 a2 b1", "", "a", "a1"),
-        ("a1 a2 b1", "b1", "a a current", "b1 b1 a0"),
-    ],
-)
-def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displaces_a_winner(
-    promoted, winner, rollbacks, currents
-):
-    """The letter of a release is its model, and those with the number 0 are the bases."""
+def with_promotions(promoted, winner):
+    """The letter of a release is its model, and those with the number 0 are the bases. The model ``m`` reads no text."""
     tokenizer = TokenizerRef(kind="file", sha256="0" * 64, vocab=9)
     made = {
-        name: replace(release(name), network_name=name[0], tokenizer=tokenizer, origin={"base": f"{name[0]}0"})
-        for name in ("a0", "a1", "a2", "b0", "b1")
+        name: replace(
+            release(name),
+            network_name=name[0],
+            tokenizer=None if name[0] == "m" else tokenizer,
+            origin={"base": f"{name[0]}0"},
+        )
+        for name in ("a0", "a1", "a2", "b0", "b1", "m1")
     }
     objects = {description_key(one.id): one.to_bytes() for one in made.values()}
     for number, one in enumerate(made.values(), 1):
@@ -343,6 +335,43 @@ def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displa
         if name == winner:
             orchestrator.ask(m.OpenVote(candidate=name, quota=20))
         assert promote(orchestrator, name) == ""
+    return objects, orchestrator, made
+
+
+@pytest.mark.parametrize("meanwhile", ["", "a2"])
+def test_a_rollback_across_models_takes_effect_with_its_first_write(meanwhile):
+    objects, orchestrator, made = with_promotions("b0 a1 b1", "b1")
+    other = Orchestrator(objects)
+    assert not orchestrator.killed_during(m.RollBackModel(model="b", release=made["b1"].id), 1)
+
+    def current():
+        (entry,) = (one for one in other.ask(m.ListReleases(name="")).releases if one.current)
+        return Release.from_bytes(entry.description).name
+
+    assert current() == "a1"
+    if meanwhile:
+        promote(other, meanwhile)
+    orchestrator.store.settle()
+    assert current() == (meanwhile or "a1")
+
+
+@pytest.mark.parametrize(
+    ("promoted", "winner", "rollbacks", "currents"),
+    [
+        ("a1 b1", "", "current", "a1"),
+        ("a1 b1 a2", "", "current current", "a1 b1"),
+        ("b0 a1 b1", "b1", "current", "a1"),
+        ("m1 b1", "", "current", "b0"),
+        ("a1 b1", "", "b", "b0"),
+        ("a1 b1", "b1", "b", "a1"),
+        ("a1 a2 b1", "", "a", "a1"),
+        ("a1 a2 b1", "b1", "a a current", "b1 b1 a0"),
+    ],
+)
+def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displaces_a_winner(
+    promoted, winner, rollbacks, currents
+):
+    _, orchestrator, made = with_promotions(promoted, winner)
 
     def current_of(model):
         entries = orchestrator.ask(m.ListReleases(name="")).releases

@@ -208,7 +208,7 @@ class ReleaseRequests(Requests):
 
     async def roll_back(self, model: str, *, force: bool = False) -> ReleaseInfo | None:
         """Make the previous release of ``model``, or else the one from which the current one was trained, the current one, and return it.
-        For ``current``, and for a release that has had a vote, the previous one may be of another model.
+        A release that has had a vote returns to its opponent, and ``current`` from a new base to the old one.
 
         Raises :class:`Refused` if there is none; with ``force``, the model is left without a current release instead, and the result is
         ``None``. Raises :class:`UnknownName` if no release of the model is promoted.

@@ -90,7 +90,7 @@ class RollBackModel(Message):
     force: bool = False
     """Whether to leave the model without a current release and answer with an empty list, instead of refusing. Older orchestrators do."""
     across_models: bool = False
-    """Whether to return to the release that was the network's current one before, even if it is of another model."""
+    """Whether the first release of a language model returns to the language model that was current before, not to its own base."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

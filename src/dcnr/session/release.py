@@ -313,7 +313,8 @@ class Releases:
     """The releases of a store, as they result from replaying its release log.
 
     An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
-    name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one). The ``add`` of an adapter also has ``base``.
+    name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one; with ``current``, that
+    release of another model becomes the network's current one at the same time). The ``add`` of an adapter also has ``base``.
     One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
     """
 
@@ -325,8 +326,6 @@ class Releases:
         self.deleted: set[str] = set()
         self.once_current: set[str] = set()
         """Ids of the releases that have been promoted at any time."""
-        self._history: list[str] = []
-        """The release of each promotion, the newest last."""
         self.pinned: set[str] = set()
         """Ids of the releases that older versions refuse to delete."""
         self._bases: dict[str, str] = {}
@@ -341,11 +340,9 @@ class Releases:
         """The id of the release that was promoted last; '' = none was."""
         return next((releases[-1] for releases in reversed(self.promoted.values())), "")
 
-    @property
-    def previous(self) -> str:
-        """The id of the release that was current before :attr:`current`, whatever its model; '' = none is left."""
-        earlier = {id for releases in self.promoted.values() for id in releases} - {self.current}
-        return next((id for id in reversed(self._history) if id in earlier), "")
+    def model_with(self, release: str) -> str:
+        """The name of the model whose current release has this id; '' = there is none."""
+        return next((model for model, releases in self.promoted.items() if releases[-1] == release), "")
 
     def take(self, data: bytes) -> None:
         """Applies the next log entry. One that no longer applies is ignored, because two orchestrators may have written concurrently."""
@@ -369,9 +366,10 @@ class Releases:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]
                     self.once_current.add(release)
-                    self._history.append(release)
                 case "rollback" if self.promoted.get(model, [""])[-1] == release:
                     if rest := self.promoted.pop(model)[:-1]:
                         self.promoted[model] = rest
+                    if other := self.model_with(value.get("current", "")):
+                        self.promoted[other] = self.promoted.pop(other)
         except (ValueError, TypeError, KeyError, AttributeError):
             return  # A later version wrote it.

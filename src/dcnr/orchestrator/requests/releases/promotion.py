@@ -10,6 +10,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.checkpoints import limits_loss
+from dcnr.people.votes import Vote
 from dcnr.protocol import messages as m
 from dcnr.session.notices import with_model_name
 from dcnr.session.release import (
@@ -52,28 +53,41 @@ class Promotion:
     async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList:
         """Rolls a model back from a release, if that is still its current one. Raises :class:`Refused` if nothing would replace it."""
         await self._rule.fresh()
-        voted = (await self._rule.votes.fresh()).about(self._state.current) is not None
-        model, id, force, promoted = message.model, message.release, message.force, self._state.promoted
-        current = self._state.current
-        # A vote is about `current`, whatever the models: its winner returns to what it replaced, and stays if another model is rolled back.
-        returning = self._state.previous if current == id and (voted or message.across_models) else ""
-        target = returning or (current if voted and current != id else "")
+        votes, state = await self._rule.votes.fresh(), self._state
+        model, id, force, promoted = message.model, message.release, message.force, state.promoted
+        # A vote is about `current`, whatever the models. So its winner stays if another model is rolled back.
+        winner = state.current if state.current != id and votes.about(state.current) is not None else ""
         while promoted.get(model, [""])[-1] == id:
+            returning = "" if winner else self._returning(message, votes.about(id))
             if promoted[model] == [id] and not returning and not await self._promote_base(model, id, force=force):
                 continue
-            if await self._releases.append("rollback", model=model, release=id):
+            following = {"current": current} if (current := returning or winner) else {}
+            if await self._releases.append("rollback", model=model, release=id, **following):
                 name = self._releases.described[id].name if id in self._releases.described else ""
                 withdrawn = {"release": id, "release_name": name, "model": model}
                 self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._releases.model_of(id)))
-        while self._state.current != target and (release := self._releases.readable.get(target)):
-            await self._releases.append("promote", release=target, model=release.network_name)
-        base = self._trained_from(id)
+                if current and state.current == current:  # Older orchestrators ignore the entry's `current`.
+                    await self._releases.append("promote", release=current, model=state.model_with(current))
+        base, vote = self._trained_from(id), votes.about(id)
         now = promoted.get(model) or ([base.id] if base is not None and self._releases.entry(base.id).promoted else [])
-        if returning or message.across_models or not (now or force):  # The last is a repeated request.
-            now = [self._state.current]
+        if (vote is not None and vote.current == state.current) or ((message.across_models or not now) and not force):
+            now = [state.current]
         return m.ReleaseList(
             releases=tuple(self._releases.entry(one) for one in now[-1:] if one in self._releases.readable)
         )
+
+    def _returning(self, message: m.RollBackModel, vote: Vote | None) -> str:
+        """The release of another model to which the rollback of the network's current release returns; '' = none. It is the opponent in
+        its ``vote``, or else the language model that it has replaced as its own model's first release."""
+        state, known = self._state, self._releases.readable
+        if state.current != message.release:
+            return ""
+        if vote is not None and state.model_with(vote.current):
+            return vote.current
+        last_two = [known.get(releases[-1]) for releases in list(state.promoted.values())[-2:]]
+        texts = [one.id for one in last_two if one is not None and one.reads]
+        is_first = len(state.promoted[message.model]) == 1
+        return texts[0] if message.across_models and is_first and len(texts) == 2 else ""
 
     async def _promote_base(self, model: str, id: str, *, force: bool) -> bool:
         """Before the only promoted release of a model is rolled back, promote the release from which it was trained. Returns whether
