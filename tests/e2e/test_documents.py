@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 from dcnr.cli.gateway import KEYS
 from dcnr.cli.main import app
 from dcnr.config import LIMITS
+from dcnr.data.documents.folders import Origins
 from dcnr.data.documents.reader import Reader
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.dashboard.browser import browser, shows
@@ -84,6 +85,17 @@ def test_files_with_one_name_do_not_replace_each_other(run, tmp_path):
     assert "2026/minutes/README.md" in run("documents", "remove", "README.md", code=2)
     run("documents", "remove", "2026/")
     assert [one["name"] for one in run("documents", "list", "--json")] == ["minutes/README.md"]
+
+
+def test_pruning_spares_documents_of_another_machine_or_folder_with_the_same_name(tmp_path):
+    write(tmp_path, {"mine/notes/a.md": "Mine", "usb/notes/b.md": "Unplugged"})
+    first = Origins(tmp_path / "record.json", ())
+    assert [name for name, _ in first.named(tmp_path / "usb/notes")] == ["notes/b.md"]
+    first.save()
+    (tmp_path / "usb/notes/b.md").unlink()
+    origins = Origins(tmp_path / "record.json", {"notes/b.md", "notes/theirs.md"})
+    list(origins.named(tmp_path / "mine/notes"))
+    assert [origins.vanished(tmp_path / folder / "notes") for folder in ("mine", "usb")] == [[], ["notes/b.md"]]
 
 
 async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run):

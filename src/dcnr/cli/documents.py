@@ -52,7 +52,8 @@ def add(
     with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
         stored = {one.name: one for one in net.documents() if not one.uploaded}
         hashes = {name: one.source_sha256 for name, one in stored.items()}
-        origins = Origins(state_folder() / "documents.json", stored)
+        status = net.status()
+        origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
         files = {name: file for path in paths for name, file in origins.named(path)}
         origins.save()
         try:

@@ -14,7 +14,7 @@ from dcnr.runtime.durable import read_file, replace_whole
 
 
 class Origins:
-    """The files from which this machine has added the documents that have ``names``. It is a local ``record``, as paths are private."""
+    """The files from which this machine has added a network's documents, which have ``names``. It is a local ``record``, as paths are private."""
 
     def __init__(self, record: Path, names: Collection[str]) -> None:
         self._record, self._names = record, names
@@ -36,9 +36,9 @@ class Origins:
             yield name, path
 
     def vanished(self, folder: Path) -> list[str]:
-        """Returns the documents that came from files in this folder, or have its name, and have no file now. Call :meth:`named` first."""
-        lost = {name: Path(self._paths.get(name, "")) for name in self._names if name not in self._taken}
-        return [name for name, path in lost.items() if folder in path.parents or name.startswith(f"{folder.name}/")]
+        """Returns the documents that this machine has added from files in this folder, and that have no file now. Call :meth:`named` first."""
+        lost = (name for name in self._names if name in self._paths and name not in self._taken)
+        return [name for name in lost if folder in Path(self._paths[name]).parents]
 
     def save(self) -> None:
         self._record.parent.mkdir(parents=True, exist_ok=True)
