@@ -23,7 +23,7 @@ def network(examples, split=""):
     """Has three documents, and sends one text in each reply."""
     texts = {
         name: DocumentText(name=name, title="Rules", source_sha256="", passages=(passage,)).to_bytes()
-        for name, passage in {"pool": POOL, "fee": FEE, "last": Passage(title="Rules", text="More.")}.items()
+        for name, passage in {"pool": POOL, "fee": FEE, "copy": POOL}.items()
     }
     sizes = {"source_sha256": "", "passages": 1, "size_bytes": 1, "unix_s": 0, "uploaded": False}
     infos = tuple(m.DocumentInfo(id=name, number=n, name=name, **sizes) for n, name in enumerate(texts, 1))
@@ -56,7 +56,7 @@ def test_a_passage_keeps_its_number_unless_the_answer_cites_one_that_is_gone(ans
     expected = {"submission 1": with_passages(f"Is it {answer}?", {2: POOL})} if kept else {}
     questions = {name: messages[0]["content"] for name, messages in snapshot.splits.train.items()}
     assert questions == expected | {"submission 2": "Is it plain?"}
-    assert snapshot.documents == ("pool",) * kept
+    assert snapshot.documents == ("copy", "pool") * kept
     assert told[0].endswith("removed or changed: 1") != kept
 
 
@@ -72,8 +72,8 @@ def test_only_examples_with_passages_lose_the_loss_on_earlier_answers():
     assert masked == [[True, False], [False, False]]
 
 
-@pytest.mark.parametrize(("passages", "requests"), [((), 0), ((POOL,), 1), ((FEE,), 2), ((POOL, GONE), 3)])
-def test_documents_are_only_downloaded_until_all_passages_are_found(passages, requests):
+@pytest.mark.parametrize(("passages", "requests"), [((), 0), ((FEE,), 3)])
+def test_documents_are_only_downloaded_if_an_example_has_passages(passages, requests):
     frozen(fake := network([example("a", *passages)]))
     assert sum(isinstance(one, m.ReadDocuments) for one in fake.asked) == requests
     assert any(isinstance(one, m.ListDocuments) for one in fake.asked) == bool(passages)

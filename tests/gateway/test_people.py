@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from copy import copy
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
@@ -270,5 +271,8 @@ async def test_a_pair_does_not_say_which_answer_is_whose():
 
 async def test_two_cut_answers_have_the_same_length_although_their_tokens_do_not():
     models = [Endless(says=letter * 20, pause=1) for letter in "äa"]
+    answers = await answer_pair(models, [Prompt(tokens=(1,))] * 2, 10)
+    assert [one.text for one in answers] == ["äääää", "a" * 10], "with one tokenizer, lengths tell nothing"
+    models[1].tokenizer = copy(models[0].tokenizer)
     answers = await answer_pair(models, [Prompt(tokens=(1,))] * 2, 10)
     assert [one.text for one in answers] == ["äääää", "aaaaa"]

@@ -42,6 +42,8 @@ def test_the_charter_can_keep_the_texts_of_documents_from_mere_members():
     COMMUNITY.check_call(member, "ReadDocuments")
     with pytest.raises(Refused, match="producers, governors and standbys"):
         strict.check_call(member, "ReadDocuments")
+    with pytest.raises(Refused):  # So its gateway deletes its index, and chats go on without documents.
+        strict.check_call(member, "ListDocuments")
     for key in (KEY, PRODUCER, GOVERNOR):
         strict.check_call(caller(key), "ReadDocuments")
 

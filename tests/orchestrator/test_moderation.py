@@ -127,6 +127,24 @@ def test_a_replacement_that_is_killed_at_any_write_leaves_one_text():
     assert has(objects, "new text")
 
 
+def test_concurrent_and_repeated_replacements_delete_the_texts_that_they_replace():
+    objects = {}
+    orchestrator = Orchestrator(objects)
+    requests = [orchestrator.send(add("rules.md", text)) for text in ("first text", "second text")]
+    assert [orchestrator.reply(id)["replaced"] for id in requests] == [False, True]
+    orchestrator.killed_during(add("rules.md", "third text"), 2)
+    assert Orchestrator(objects).ask(add("rules.md", "third text"))["replaced"]
+    assert [has(objects, f"{edition} text") for edition in ("first", "second", "third")] == [False, False, True]
+
+
+def test_a_later_dataset_of_a_version_that_an_older_client_has_frozen_is_named_too():
+    objects = {}
+    orchestrator = Orchestrator(objects)
+    id = orchestrator.ask(add("rules.md", "text"))["id"]
+    assert freeze(orchestrator, objects, "a" * 64) == freeze(orchestrator, objects, "b" * 64, (id,))
+    assert "community-v1 (bbbbbbbbbbbb)" in orchestrator.ask(moderate(id, "delete"))["datasets"]
+
+
 def test_removal_names_the_datasets_that_hold_any_edition_and_still_exist():
     objects = {}
     orchestrator = Orchestrator(objects, None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any
 
@@ -29,19 +30,23 @@ class DocumentRequests(ReleaseRequests):
         self, examples: Sequence[RatedExample], tell: Callable[[str], None] = lambda _: None
     ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
         """Put the passages that examples refer to into their last questions: see :meth:`RatedExample.with_passages`. Also returns the
-        ids of the documents that were used. Documents are downloaded a few at a time, and only until all passages are found."""
-        wanted, passages, holders = {id for one in examples for id in one.passages}, {}, {}
+        ids of all documents that have one of them. Documents are downloaded a few at a time."""
+        wanted, passages, holders = (
+            {id for one in examples for id in one.passages},
+            {},
+            defaultdict[str, list[str]](list),
+        )
         ids = [one.id for one in await self.documents()] if wanted else []
         async for document, text in document_calls.document_texts(self, ids):
             for passage in DocumentText.from_bytes(text).passages if text else ():
-                if (id := passage.id) in wanted and id not in passages:
-                    passages[id], holders[id] = passage, document
-            if len(passages) == len(wanted):
-                break
+                if (id := passage.id) in wanted:
+                    passages[id] = passage
+                    holders[id].append(document)
         completed = [one.with_passages(passages) for one in examples]
         if gone := completed.count(None):
             tell(f"examples that are left out because their passages were removed or changed: {gone:,}")
-        return completed, tuple({holders[id]: None for one in completed if one for id in one.passages})
+        used = {id for one in completed if one for id in one.passages}
+        return completed, tuple(sorted({document for id in used for document in holders[id]}))
 
     async def moderate(self, submission: str | int, action: str, *, reason: str = "") -> dict[str, Any]:
         """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. Returns the ``submission``, and the

@@ -97,7 +97,9 @@ async def answer_pair(
                 answers[number] = answers[number].merged(chunk)
             if all(one.finish for one in answers) and min(decoded) >= max(one.tokens for one in answers):
                 break
-    if all(one.finish == "length" and one.text for one in answers):  # Their lengths would tell the tokenizers apart.
+    one_tokenizer = all(model.tokenizer is models[0].tokenizer for model in models)
+    if not one_tokenizer and all(one.finish == "length" and one.text for one in answers):
+        # The lengths would tell the tokenizers apart.
         return [replace(one, text=one.text[: min(len(each.text) for each in answers)]) for one in answers]
     return answers
 
@@ -154,7 +156,7 @@ def routes() -> list[Route]:
             found = [known[id] for id in prepared.passages if id in known]
         else:
             found = await library.search(messages, PASSAGES_MOST)
-        models = [allowed_model(model, library) if found else model for model in models]
+        models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, gateway.limits)
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):

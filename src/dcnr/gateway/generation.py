@@ -136,7 +136,7 @@ async def _read_prompt(
     if searches and gateway.people is not None:
         library = gateway.people.library
         sources = await library.search(chat.messages, PASSAGES_MOST)
-        model = allowed_model(model, library)
+        model = allowed_model(model, library, sources)
         reserved = await reserved_tokens(model, sources) if library.count else 0
     room = prompt_room(model, _read_length(fields, limits.default_max_tokens, limits))
     if truncates:

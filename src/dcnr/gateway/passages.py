@@ -22,9 +22,9 @@ _RESERVED_TOKENS = 1200
 """Room for three passages that a truncated conversation leaves, if that is at most a third of the context."""
 
 
-def allowed_model(model: TextModel, library: Library) -> TextModel:
-    """The model on those PNodes that may read documents. Call it after a search, which learns what the charter says."""
-    return model.on_trusted_pnodes() if library.trusted_only and library.count else model
+def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
+    """The model on those PNodes that may read documents. Call it with the result of a search, which learns what the charter says."""
+    return model.on_trusted_pnodes() if library.trusted_only and (sources or library.count) else model
 
 
 async def reserved_tokens(model: TextModel, sources: Sequence[Source]) -> int:

@@ -8,6 +8,7 @@ from starlette.requests import Request
 
 from dcnr.gateway.contributions import JSON, people_of, route
 from dcnr.gateway.fields import Fields
+from dcnr.gateway.passages import numbered
 
 _IDS_MOST = 200
 
@@ -18,10 +19,8 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     asked = messages or fields.text("query")
     if not asked:
         await library.refresh()
-    found = await library.search(asked, limit) if asked else []
-    sources = [source.to_json() | {"number": number} for number, source in enumerate(found, 1)]
     return {
-        "sources": sources,
+        "sources": numbered(await library.search(asked, limit)) if asked else [],
         "documents": library.count,
         "trusted_only": library.trusted_only,
         "indexing": library.indexing,

@@ -222,7 +222,7 @@ class Community:
 
     def check_call(self, caller: Caller, call: str) -> None:
         """Raises :class:`Refused` if the caller may not make this call."""
-        if call == "ReadDocuments" and self.charter.trusted_documents:
+        if call in ("ListDocuments", "ReadDocuments") and self.charter.trusted_documents:
             allowed, missing = (
                 {PRODUCER, GOVERNOR, STANDBY},
                 "is for producers, governors and standbys, says the charter",

@@ -24,7 +24,7 @@ async def list_documents(calls: Calls, revision: str = "") -> m.DocumentList:
     while page.more:
         page = await calls.expect(m.ListDocuments(after=documents[-1].number), m.DocumentList)
         documents += page.documents
-    return replace(page, revision=page.revision * (page.revision == first.revision), documents=tuple(documents))
+    return replace(page, revision=page.revision if page.revision == first.revision else "", documents=tuple(documents))
 
 
 async def document_texts(calls: Calls, ids: Sequence[str]) -> AsyncGenerator[tuple[str, bytes]]:

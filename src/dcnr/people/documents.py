@@ -40,8 +40,8 @@ class Passage:
 
     @property
     def id(self) -> str:
-        """Hash of the text, so a reference to the passage survives changes elsewhere in its document."""
-        return hashlib.sha256(self.text.encode()).hexdigest()[:32]
+        """Hash of all that a model reads of the passage, so a reference to it survives changes elsewhere in its document."""
+        return hashlib.sha256(f"{self.title}\0{self.heading}\0{self.text}".encode()).hexdigest()[:32]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -68,8 +68,8 @@ class Version:
     """Number of examples by person id."""
     reviewers: Mapping[str, int]
     """Number of reviews of these examples by person id."""
-    documents: Sequence[str] = ()
-    """Ids of the documents whose passages the examples hold."""
+    documents: list[str] = field(default_factory=list)
+    """Ids of the documents whose passages any of its datasets holds."""
 
 
 class Submissions(LogState):
@@ -164,9 +164,10 @@ class Submissions(LogState):
         new = {id: good for id, good in trains.items() if id not in self.by_id}
         if not self.withdrawn.isdisjoint(new):
             raise Unavailable("the examples took too long to be stored: submit them again")
-        entry = {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())}
-        corrected = {id: other for id, other in (corrects or {}).items() if other and id in new}
-        return entry | ({"corrects": corrected} if corrected else {}) if new else None
+        entry: Entry = {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())}
+        if corrected := {id: other for id, other in (corrects or {}).items() if other and id in new}:
+            entry["corrects"] = corrected
+        return entry if new else None
 
     def deliver(
         self,
@@ -196,9 +197,9 @@ class Submissions(LogState):
         if submission.author == person:
             raise Refused("nobody reviews their own submission")
         entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
-        return (
-            entry | ({"reason": reason} if reason and not approve else {}) if submission.is_reviewable(person) else None
-        )
+        if reason and not approve:
+            entry["reason"] = reason
+        return entry if submission.is_reviewable(person) else None
 
     def own(self, person: str, ids: Sequence[str]) -> None:
         """Raises :class:`UnknownName` unless the person is the author of all these submissions."""
@@ -226,7 +227,7 @@ class Submissions(LogState):
             raise Unavailable("a document was removed while the examples were frozen: try again")
         existing = 0 < version <= len(self.versions)
         if existing and not held_out and self.next_version(position) == version:
-            return {"do": "dataset", "dataset": dataset, "version": version}
+            return {"do": "dataset", "dataset": dataset, "version": version, "documents": list(documents)}
         if version != len(self.versions) + 1:
             raise Unavailable("the examples were frozen by somebody else at the same time: try again")
         return {
@@ -300,7 +301,8 @@ class Submissions(LogState):
                 )
                 self.held_out_questions += entry["questions"]
             case "dataset":
-                self.datasets[entry["dataset"]] = self.versions[entry["version"] - 1]
+                version = self.datasets[entry["dataset"]] = self.versions[entry["version"] - 1]
+                version.documents.extend(sorted({*entry.get("documents", ())} - {*version.documents}))
 
     def _add(self, id: str, author: str, unix_s: float, **content: Any) -> None:
         submission = Submission(id=id, number=len(self.all) + 1, author=author, unix_s=unix_s, **content)
@@ -375,7 +377,7 @@ class Submissions(LogState):
                 position=position,
                 authors=Counter(one.author for one in examples),
                 reviewers=Counter(reviewer for one in examples for reviewer in one.reviews),
-                documents=documents,
+                documents=list(documents),
             )
         )
         return self.versions[-1]

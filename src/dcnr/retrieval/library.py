@@ -74,9 +74,8 @@ class Library:
         """Learns which documents are approved, and starts an update of the index if it needs one. ``wait``: until it has ended."""
         loop, seen = asyncio.get_running_loop(), self._listings
         async with self._listing:
-            if (
-                seen == self._listings
-            ):  # Otherwise a listing has begun since this call, and knows of every removal before it.
+            # A listing that has begun since this call knows of every removal before it.
+            if seen == self._listings:
                 self._listings += 1
                 with suppress(DCNRError, TimeoutError):
                     await self._list()
@@ -103,7 +102,10 @@ class Library:
             if changed := listed.revision != self._revision:
                 listed = await list_documents(self._calls)
         except (NotInThisVersion, Refused):  # A gateway that was excluded would never learn of a removal.
-            changed, listed = True, m.DocumentList(revision="", documents=(), more=False)
+            changed, listed = (
+                True,
+                m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only),
+            )
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
         if changed and (approved := frozenset(one.id for one in listed.documents)) != self._approved:
             self._approved, self._complete = approved, False

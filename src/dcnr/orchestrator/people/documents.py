@@ -42,7 +42,6 @@ class StoredDocuments:
             if person:
                 submissions.count(person, math.ceil(len(data) / EXAMPLE_BYTES))
             await effects.write(text_key(id), data)
-        former = None if person else state.documents.get((False, document.name))
         summary = {
             "name": document.name,
             "source_sha256": document.source_sha256,
@@ -51,9 +50,11 @@ class StoredDocuments:
         }
         who = {"by": by, "unix_s": effects.unix_s()}
         await submissions.log.commit(lambda state: moderation.add_document(state, id, person, summary, who))
-        replaced = [former] if former is not None and former.id in state.withdrawn else []
-        await submissions.delete_texts([one.id for one in replaced])
-        added, datasets = state.by_id[id], await submissions.datasets_holding(replaced)
+        # Only the entry knows what was replaced, if another request was faster, or if this one is repeated.
+        (entries,) = await submissions.histories([added := state.by_id[id]])
+        replaced = [former for entry in entries for former in entry.get("replaces", ())]
+        await submissions.delete_texts(replaced)
+        datasets = await submissions.datasets_holding(state.by_id[former] for former in replaced)
         reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": state.approvals}
         return reply | {"replaced": bool(replaced), "datasets": datasets}
 

@@ -10,9 +10,11 @@ from dcnr.errors import Refused, UsageError
 from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
-from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions, texts_in
+from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
 from dcnr.people import moderation
 from dcnr.people.directory import Directory
+from dcnr.people.documents import DocumentText
+from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
 from dcnr.people.submissions import WITHDRAWN, Submission
 from dcnr.protocol import messages as m
@@ -64,8 +66,9 @@ class Moderation:
         await submissions.log.commit(
             lambda state: moderation.moderate(submission, message.action, who | {"unix_s": self._effects.unix_s()})
         )
-        await submissions.delete_texts([submission.id] * (submission.status == WITHDRAWN))
-        datasets = await submissions.datasets_holding([submission] * (message.action != "reopen"))
+        if submission.status == WITHDRAWN:
+            await submissions.delete_texts([submission.id])
+        datasets = [] if message.action == "reopen" else await submissions.datasets_holding([submission])
         return {"submission": (await self._described([submission]))[0], "datasets": datasets}
 
     async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
@@ -84,7 +87,7 @@ class Moderation:
         if wanted := _folded(message.text):
             texts = await concurrently(self._effects, self._submissions.text, [one.id for one in scanned])
             pairs = zip(scanned, texts, strict=True)
-            found = [one for one, text in pairs if text and wanted in _folded(" ".join(texts_in(one, text)))]
+            found = [one for one, text in pairs if text and wanted in _folded(" ".join(_texts_in(one, text)))]
         before = found[PAGE - 1].number if len(found) > PAGE else scanned[-1].number if more else 0
         return {"submissions": await self._described(found[:PAGE]), "before": before}
 
@@ -111,6 +114,15 @@ class Moderation:
             | {"author": name(one.author), "history": list(map(event, entries)), "reasons": moderation.reasons(entries)}
             for one, item, entries in zip(submissions, shown, histories, strict=True)
         ]
+
+
+def _texts_in(submission: Submission, text: bytes) -> list[str]:
+    """Returns all that people have written in a submission's stored text."""
+    if submission.document:
+        document = DocumentText.from_bytes(text)
+        return [document.name, document.title, *(f"{one.heading} {one.text}" for one in document.passages)]
+    example = RatedExample.from_bytes(text)
+    return [*(one["content"] for one in example.prompt), example.chosen, example.rejected]
 
 
 def _folded(text: str) -> str:

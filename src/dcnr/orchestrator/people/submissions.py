@@ -260,12 +260,3 @@ def _shown(submission: Submission, text: bytes | None, passages: int | None = No
     title = first[0].title if first else ""
     document = {"name": summary["name"], "title": title, "passages": listed, "count": summary["passages"]}
     return shown | {"example": None, "document": document}
-
-
-def texts_in(submission: Submission, text: bytes) -> list[str]:
-    """Returns all that people have written in a submission's stored text."""
-    if submission.document:
-        document = DocumentText.from_bytes(text)
-        return [document.name, document.title, *(f"{one.heading} {one.text}" for one in document.passages)]
-    example = RatedExample.from_bytes(text)
-    return [*(one["content"] for one in example.prompt), example.chosen, example.rejected]
