@@ -115,7 +115,8 @@ async def test_thinking_is_off_until_its_switch_is_on_which_only_some_models_hav
         await say("one", "At once.")
         await page.get_by_label("Think").check()
         await say("two", "After all.")
-        assert [prompt.rpartition("<think>")[2] for prompt in model.prompts] == ["\n\n</think>\n\n", "\n"]
+        prompts = [bytes(one["prompt"]).decode() for one in model.asked]
+        assert [prompt.rpartition("<think>")[2] for prompt in prompts] == ["\n\n</think>\n\n", "\n"]
         assert await page.locator(".reasoning p").all_text_contents() == ["Let me see."]
         model.chat_template, model.serving = "no switch", ServingState(name="plain-v1")
         await page.reload()
