@@ -18,9 +18,11 @@ PASSAGE_CHARACTERS = 4000
 LABEL_CHARACTERS = 300
 """Length limit of a document's name, and of a title or heading."""
 PASSAGES_INSTRUCTION = (
-    "Answer in one short sentence from the passages, followed by the passage's number in square brackets."
+    "If this asks for a fact, answer in one short sentence from the passages, "
+    "followed by the passage's number in square brackets."
 )
-"""Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens."""
+"""Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens. Frozen
+datasets have it too, so a new wording must be recognized beside this one."""
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
