@@ -57,7 +57,9 @@ class Tab:
     async def upload(self, content):
         text = content if isinstance(content, str) else json.dumps(content)
         file = {"name": "a.json", "mimeType": "application/json", "buffer": text.encode()}
-        await self.page.locator("[type=file]").set_input_files(file)
+        async with self.page.expect_file_chooser() as chooser:
+            await self.page.get_by_role("button", name="Import").click()
+        await (await chooser.value).set_files(file)
 
 
 @asynccontextmanager

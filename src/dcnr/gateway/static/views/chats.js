@@ -1,5 +1,5 @@
 // The chat page's list of conversations: search, rename, delete, export and import.
-import { html, useRef, useState } from "../vendor/htm-preact.js";
+import { html, useState } from "../vendor/htm-preact.js";
 import { exported, imported } from "../conversations.js";
 import { useAction } from "../live.js";
 import { Failure, Search } from "../parts.js";
@@ -16,7 +16,6 @@ function download(chats) {
 export function Chats({ chats, current, save, onOpen, onDelete }) {
   const [query, setQuery] = useState("");
   const [said, setSaid] = useState("");
-  const picker = useRef();
   const found = chats.filter((chat) => !query || [titleOf(chat), ...chat.messages.map((one) => one.content)].some((text) => folded(text).includes(folded(query.trim()))));
   const rename = (chat, title) => title !== null && save({ ...chat, title: title.trim() }, chat.at);
   const [add, { error }] = useAction(async ({ target }) => {
@@ -39,10 +38,10 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
         <li class="muted note">${query && !found.length ? "No conversation has this text." : "Conversations are kept in this browser."}</li>
       </ul>
       <${Failure} error=${error && `nothing was imported: ${error}`} /><p role="status" class="muted note">${!error && said}</p>
-      <div class="row">
+      <div class="row verdicts">
         <button class="quiet" disabled=${!found.length} onClick=${() => download(found)}>${query ? "Export these" : "Export"}</button>
-        <button class="quiet" onClick=${() => picker.current.click()}>Import</button>
-        <input ref=${picker} type="file" accept=".json" hidden onChange=${add} />
+        <button class="quiet" onClick=${({ target }) => target.nextElementSibling.click()}>Import</button>
+        <input type="file" accept=".json" hidden onChange=${add} />
       </div>
     </div>`;
 }

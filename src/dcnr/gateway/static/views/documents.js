@@ -10,7 +10,7 @@ function Searching() {
   const [search, { busy, error }] = useAction(async (query) => setFound(await send("api/v1/search", { query, limit: 5 })));
   return html`
     <${Card} title="Search the documents">
-      <form class="composer" onSubmit=${(event) => (event.preventDefault(), search(event.target.elements.query.value))}>
+      <form class="row" onSubmit=${(event) => (event.preventDefault(), search(event.target.elements.query.value))}>
         <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required /><button disabled=${busy}>Search</button>
       </form>
       <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
