@@ -162,7 +162,7 @@ async def moderate(page, link):
     await page.locator(".state", has_text="Waits for review").wait_for()
     await page.get_by_label("Search the texts").fill("rule 250")
     await page.get_by_label("Kind").select_option("Documents")
-    await shows(page, "approve by Ben")
+    await shows(page, "approved by Ben")
     await press(page, "Delete text")
     await press(page, "Private information")
     await page.locator(".state", has_text="Text deleted").wait_for()

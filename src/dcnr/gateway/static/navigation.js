@@ -50,7 +50,7 @@ export function Navigation({ views, current, badges = {} }) {
     <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${escape}>
       ${!room.matches && html`
         <button class="quiet" aria-label="Views: ${[title, ...labels].join(", ")}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>
-          ${badges.review && Badge(badges.review)}${badges.vote && Badge(["vote", badges.vote[1]])}${title}
+          ${badges.review && Badge(badges.review)}${badges.vote && Badge(current === "vote" ? badges.vote : ["vote", badges.vote[1]])}${title}
         </button>`}
       <div hidden=${!room.matches && !open} onClick=${() => setOpen(false)}>
         ${views.map(([route, text]) => html`<a href="#/${route}" aria-current=${route === current && "page"}>${text}${badges[route] && Badge(badges[route])}</a>`)}

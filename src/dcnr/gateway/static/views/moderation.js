@@ -7,6 +7,7 @@ import { moment } from "../words.js";
 
 // The actions that need a reason: their label, and what they do.
 const REMOVALS = { remove: ["Remove", "It is left out of new datasets, and can be reopened."], delete: ["Delete text", "This cannot be undone."] };
+const DONE = { add: "added", approve: "approved", reject: "rejected", undo: "review undone", remove: "removed", reopen: "reopened", delete: "deleted" };
 
 // It is not repeated, so that a standby says at once why it cannot moderate.
 const post = async (path, body) => (await ask(`api/v1/${path}`, { body })).json();
@@ -20,7 +21,7 @@ async function search(filter, before = 0) {
 const History = ({ one }) => html`
   <ol class="muted note" aria-label="Log">
     <li>Number ${one.number}, from <bdi>${one.author || "a producer"}</bdi></li>
-    ${one.history.map(({ action, by, via, unix_s, reason }) => html`<li>${unix_s > 0 && `${moment(unix_s)}: `}${action} by <bdi>${by || "a local producer"}</bdi>${via && ` (${via})`}${reason && html`: <bdi>${reason}</bdi>`}</li>`)}
+    ${one.history.map(({ action, by, via, unix_s, reason }) => html`<li>${unix_s > 0 && `${moment(unix_s)}: `}${DONE[action] ?? action} by <bdi>${by || "a local producer"}</bdi>${via && ` (${via})`}${reason && html`: <bdi>${reason}</bdi>`}</li>`)}
   </ol>`;
 
 export function Moderation({ me }) {
