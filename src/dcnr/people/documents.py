@@ -18,7 +18,7 @@ PASSAGE_CHARACTERS = 4000
 LABEL_CHARACTERS = 300
 """Length limit of a document's name, and of a title or heading."""
 PASSAGES_INSTRUCTION = (
-    "If this asks for a fact, answer in one short sentence from the passages, "
+    "If I ask for a fact, answer in one short sentence from the passages above, "
     "followed by the passage's number in square brackets."
 )
 """Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens. Frozen
@@ -104,8 +104,11 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
     """Returns the user message that asks ``question`` about passages, given by their citation numbers. Serving and training both use it."""
     if not passages:
         return question
+    # Small models copy the passages instead of answering if these begin with their numbers, or if the question is not last.
     quoted = (
-        f"[{number}] {', '.join(dict.fromkeys(filter(None, (one.title, one.heading))))}\n{one.text}"
+        f"{', '.join(dict.fromkeys(filter(None, (one.title, one.heading))))}:\n{one.text} [{number}]".removeprefix(
+            ":\n"
+        )
         for number, one in passages.items()
     )
-    return "\n\n".join((*quoted, f"Question: {question}", PASSAGES_INSTRUCTION))
+    return "\n\n".join((*quoted, f"{PASSAGES_INSTRUCTION}\nQuestion: {question}"))
