@@ -129,6 +129,8 @@ async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, 
         await page.get_by_label("Question or words").fill("What do pupils pay?")
         await page.keyboard.press("Enter")
         await shows(page, "Pupils pay <i>thirty</i>.")
+        await page.locator(".listed summary").click()
+        await page.locator(".listed .said", has_text="Pupils pay <i>thirty</i>.").wait_for()
         for name, said in (("scan.pdf", "like a scan"), ("oars.txt", "oars.txt waits for review")):
             await page.locator("input[type=file]").set_input_files(tmp_path / name)
             await page.get_by_role("button", name="Upload for review").click()

@@ -93,7 +93,7 @@ async def test_the_names_are_listed_last_and_only_while_there_are_documents():
 async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
-        for model.context in (4000, 800, 600, 300, 200):
+        for model.context in (4000, 850, 650, 350, 200):
             sources = (await ask(client, user(QUESTION))).sources
             assert read(model)[-1] == f"user: {shown(sources)}\n"
             assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
@@ -173,3 +173,19 @@ async def test_a_model_whose_own_name_ends_like_the_suffix_is_asked_as_before():
             body = {"model": "club+documents", "messages": user(QUESTION), "truncation": "of another server"}
             reply = await (await session.post("/v1/chat/completions", json=body)).json()
     assert ("sources" in reply, read(model)) == (False, [f"user: {QUESTION}\n"])
+
+
+async def test_passages_lower_the_default_temperature_only():
+    model = Model(context=1000)
+    async with member(model) as client:
+        for question, fields in ((QUESTION, {}), (QUESTION, {"temperature": 0.9}), ("Hello", {})):
+            await ask(client, user(question), **fields)
+    assert [one["sampling"].temperature for one in model.asked] == [0.3, 0.9, 1.0]
+
+
+async def test_a_good_answer_cannot_cite_a_passage_that_it_does_not_have():
+    async with member(Model()) as client:
+        url = str(client.base_url).replace("/v1/", "/api/v1/submissions")
+        example = {"prompt": user(QUESTION), "chosen": "At 7 [1, 3], since [2024].", "passages": ["a" * 32, "b" * 32]}
+        with pytest.raises(openai.APIStatusError, match=r"cites \[3\], but its last passage is \[2\]"):
+            await client.post(url, body={"examples": [example]}, cast_to=object)

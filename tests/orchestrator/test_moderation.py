@@ -7,6 +7,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import Refused
+from dcnr.ids import sha256_of
 from dcnr.membership.community import MEMBER, Caller
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.ownership.leases import lease_key
@@ -22,7 +23,9 @@ from tests.transport.community import CHARTER, community
 
 def document(name, *texts):
     passages = tuple(Passage(title="Rules", text=text) for text in texts)
-    return DocumentText(name=name, title="Rules", source_sha256="0" * 64, passages=passages).to_bytes()
+    return DocumentText(
+        name=name, title="Rules", source_sha256=sha256_of(str(texts).encode()), passages=passages
+    ).to_bytes()
 
 
 def add(name, *texts):
@@ -82,6 +85,9 @@ def test_the_text_of_a_document_is_where_mirrors_verify_and_delete_it_and_older_
 def test_an_uploaded_document_is_only_readable_while_it_is_approved():
     orchestrator = Orchestrator({}).add("Ana", "Ben")
     orchestrator.ask(add("notes.md", "official"))
+    assert (
+        "already, as notes.md" in orchestrator.ask(m.UploadDocument(key="Ana", text=document("a", "official"))).reason
+    )
     id = orchestrator.ask(m.UploadDocument(key="Ana", text=document("notes.md", "one", "two")))["id"]
     assert orchestrator.ask(m.ReadDocuments(ids=(id,))).texts == (b"",)
     assert orchestrator.review("Ben", "")["next"] is None  # An older page could not show it.
@@ -259,7 +265,7 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
     orchestrator = Orchestrator(objects).add("Ana", "Ben")
     (id,) = orchestrator.ask(submit("Ana", "question"))["submissions"]
     orchestrator.ask(m.ReviewSubmission(key="Ben", submission=id, reason="unclear"))
-    upload = m.UploadDocument(key="Ana", text=document("b.md", "confidential"))
+    upload = m.UploadDocument(key="Ana", text=document("b.md", "confidential too"))
     requests = m.UndoReview(key="Ben", submission=id), moderate(id, "remove"), add("a.md", "confidential"), upload
     for request in requests:
         assert "older orchestrator at attic:1" in orchestrator.ask(request).reason

@@ -74,9 +74,14 @@ def test_another_form_of_a_word_is_found(scripts: Search, name: str) -> None:
     assert scripts(SCRIPTS[name][1])[:1] == [name]
 
 
+def test_the_names_of_files_and_folders_are_found_and_a_request_to_write_is_no_topic(tmp_path: Path) -> None:
+    search = searcher(Store(**{"minutes/may.txt": "We met.", "rules.txt": "To resign, write to us."}), tmp_path)
+    assert (search("Where are the minutes?"), search("txt"), search("Write a poem")) == (["minutes/may.txt"], [], [])
+
+
 def test_other_terms_need_another_format() -> None:
     digest = hashlib.sha256(str([terms(" ".join(pair)) for pair in SCRIPTS.values()]).encode()).hexdigest()[:8]
-    assert (FORMAT.split()[0], digest) == ("3", "887cdb6b")
+    assert (FORMAT.split()[0], digest) == ("4", "887cdb6b")
 
 
 @pytest.mark.parametrize(

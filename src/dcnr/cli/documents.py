@@ -62,7 +62,7 @@ def add(
                     progress("Reading", done, len(files))
                 try:
                     if path.suffix.lower() not in FORMATS and path not in paths:
-                        report(name, "skipped", "not a supported format")
+                        report(name, "skipped", "not a supported format: save it as PDF or DOCX")
                     elif hashlib.sha256(data := read_bytes(path)).hexdigest() == hashes.get(name):
                         report(name, "unchanged")
                     else:

@@ -96,7 +96,9 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
     examples = []
     for number, one in enumerate(given, 1):
         try:
-            examples.append(RatedExample.from_json(one).to_bytes())
+            example = RatedExample.from_json(one)
+            example.check_citations()
+            examples.append(example.to_bytes())
         except InvalidData as error:
             raise InvalidData(f"example {number}: {error}" if len(given) > 1 else str(error)) from error
     check_batch(len(examples), sum(map(len, examples)))

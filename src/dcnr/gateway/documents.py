@@ -1,4 +1,4 @@
-"""The endpoints that list the community's documents, and that take a person's upload."""
+"""The endpoints that list and show the community's documents, and that take a person's upload."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.routing import Route
 
+from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import key_of, people_of, route
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
@@ -28,10 +29,21 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
         listed = await list_documents(people_of(request).calls)
         return asdict(listed) | {"upload_bytes": gateway_of(request).limits.document_upload_bytes}
 
+    async def text(request: Request, fields: Fields) -> dict[str, Any]:
+        asked = m.ReadDocuments(ids=(request.query_params.get("id", "")[:100],))
+        (data,) = (await people_of(request).calls.expect(asked, m.DocumentTexts)).texts
+        if not data:
+            raise UnknownName("this document has been removed")
+        return DocumentText.from_bytes(data).to_json()
+
     async def upload(request: Request, fields: Fields) -> dict[str, Any]:
         async with reading:
             document, note = await read(request.query_params.get("name", "").rpartition("/")[2], await request.body())
         message = m.UploadDocument(key=key_of(request), text=document.to_bytes())
         return await people_of(request).calls.document(message) | {"note": note}
 
-    return route("documents", listing), route("documents/upload", upload, post="application/octet-stream")
+    return (
+        route("documents", listing),
+        route("documents/text", text),
+        route("documents/upload", upload, post="application/octet-stream"),
+    )

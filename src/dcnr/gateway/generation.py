@@ -16,6 +16,7 @@ from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.passages import (
     DOCUMENTS_SUFFIX,
     PASSAGES_MOST,
+    SOURCES_TEMPERATURE,
     allowed_model,
     numbered,
     prompt_with_sources,
@@ -117,6 +118,8 @@ async def read_chat(
     if fields.flag("echo"):
         raise fields.refused("echo", "only /v1/completions supports it")
     model, prompt, about = await _read_prompt(gateway, fields, model, name)
+    if about.get("sources"):
+        fields = fields.with_defaults(temperature=min(own_sampling(model.generation).temperature, SOURCES_TEMPERATURE))
     reasoning = reasoning_after(model, prompt)
     structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
     generation = await read_generation(

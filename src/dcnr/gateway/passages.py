@@ -18,6 +18,8 @@ from dcnr.retrieval.library import Library
 DOCUMENTS_SUFFIX = "+documents"
 """The end of a model name that asks for passages, for programs that cannot add a field to their requests."""
 PASSAGES_MOST = 3
+SOURCES_TEMPERATURE = 0.3
+"""Highest default temperature of an answer with passages. At 1, which many models have, small ones stray from them."""
 _RESERVED_TOKENS = 1200
 """Room for three passages that a truncated conversation leaves, if that is at most a third of the context."""
 

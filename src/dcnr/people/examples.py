@@ -50,13 +50,18 @@ class RatedExample:
         """The :func:`question_sha256` of each message of the user."""
         return [question_sha256(one["content"]) for one in self.prompt if one["role"] == "user"]
 
+    def check_citations(self) -> None:
+        """Raises :class:`InvalidData` if the good answer cites a passage that it does not have. A year in brackets is no citation."""
+        count = len(self.passages)
+        if count and (wrong := [number for number in _cited(self.chosen) if len(number) == 1 and int(number) > count]):
+            raise InvalidData(f"the answer cites [{wrong[0]}], but its last passage is [{count}]: correct the number")
+
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its passages in the last question, as in serving. Those that are not ``known`` are left out, and the
         others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
         left = {number: known[id] for number, id in enumerate(self.passages, 1) if id in known}
-        cited = ",".join(CITATION.findall(self.chosen or self.rejected)).replace(" ", "").split(",")
         gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
-        if gone and not (left and gone.isdisjoint(cited)):
+        if gone and not (left and gone.isdisjoint(_cited(self.chosen or self.rejected))):
             return None
         question = {"role": "user", "content": with_passages(self.prompt[-1]["content"], left)}
         return replace(self, prompt=(*self.prompt[:-1], question), passages=tuple(one.id for one in left.values()))
@@ -109,6 +114,10 @@ def _message(value: Any) -> Message:
     if not isinstance(value, dict) or value.get("role") not in _ROLES:
         raise InvalidData(f"expected messages with a content and one of the roles {', '.join(_ROLES)}")
     return {"role": value["role"], "content": _text(value.get("content"))}
+
+
+def _cited(answer: str) -> list[str]:
+    return [number.strip() for citation in CITATION.findall(answer) for number in citation.split(",")]
 
 
 def _passages(value: Any) -> tuple[str, ...]:

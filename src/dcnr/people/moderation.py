@@ -32,6 +32,13 @@ def find(state: Submissions, name: str) -> Submission:
     raise UnknownName(f"there is no submission {name[:80]!r}")
 
 
+def check_new(state: Submissions, source_sha256: str) -> None:
+    """Raises :class:`Refused` if an uploaded file is an approved document already. The copy would outlast that document's next edition."""
+    for one in state.documents.values():
+        if one.document and one.document["source_sha256"] == source_sha256:
+            raise Refused(f"the community has this file already, as {one.document['name']}")
+
+
 def add_document(state: Submissions, id: str, author: str, document: Mapping[str, Any], who: Entry) -> Entry | None:
     """Logs a stored document. Without an ``author`` it is a producer's, and replaces that of the same name. ``who``: who acts, and when."""
     if id in state.withdrawn:

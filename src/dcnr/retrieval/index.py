@@ -15,7 +15,7 @@ from dcnr.people.documents import DocumentText, Passage
 from dcnr.platform import files
 from dcnr.retrieval.terms import terms
 
-FORMAT = f"3 {unicodedata.unidata_version}"
+FORMAT = f"4 {unicodedata.unidata_version}"
 """Version of the tables and of the terms. FTS5 can only delete a row if it is given the terms that were inserted."""
 _SCHEMA = """PRAGMA journal_mode = WAL; BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS about (format, network);
@@ -42,8 +42,9 @@ class Source:
         return {"id": self.passage.id, "document": self.document, "name": self.name} | asdict(self.passage)
 
 
-def terms_of(passage: Passage) -> list[str]:
-    return terms(f"{passage.title}\n{passage.heading}\n{passage.text}")
+def terms_of(source: Source) -> list[str]:
+    passage, name = source.passage, source.name.rpartition(".")[0]
+    return terms(f"{name}\n{passage.title}\n{passage.heading}\n{passage.text}")
 
 
 def select(db: sqlite3.Connection, column: str, value: str | int) -> Iterator[tuple[int, Source]]:
@@ -97,14 +98,15 @@ class Index:
                     for one in document.passages:
                         values = one.id, id, document.name, one.title, one.heading, one.page, one.text
                         row = db.execute("INSERT INTO passages VALUES (NULL, ?, ?, ?, ?, ?, ?, ?)", values).lastrowid
-                        db.execute("INSERT INTO postings (rowid, terms) VALUES (?, ?)", (row, " ".join(terms_of(one))))
+                        indexed = " ".join(terms_of(Source(id, document.name, one)))
+                        db.execute("INSERT INTO postings (rowid, terms) VALUES (?, ?)", (row, indexed))
 
     def remove(self, ids: Iterable[str]) -> None:
         """Removes documents, and rewrites the file: FTS5 keeps deleted terms until a merge, and SQLite leaves copies of rows that it moves."""
         with self.connect() as db:
             for id in ids:
                 db.execute("DELETE FROM documents WHERE id = ?", (id,))
-                rows = ((row, " ".join(terms_of(source.passage))) for row, source in select(db, "document", id))
+                rows = ((row, " ".join(terms_of(source))) for row, source in select(db, "document", id))
                 db.executemany("INSERT INTO postings (postings, rowid, terms) VALUES ('delete', ?, ?)", rows)
                 db.execute("DELETE FROM passages WHERE document = ?", (id,))
             db.execute("INSERT INTO postings (postings) VALUES ('optimize')")

@@ -47,9 +47,7 @@ def rank(db: sqlite3.Connection, questions: Sequence[str], documents: Container[
     for asked in (own, own | context) if context else (own,):
         candidates = _candidates(db, {term: postings[term] for term in asked if postings[term]}, documents)
         found |= {
-            one: Counter(terms_of(one.passage))
-            for one in islice(candidates, max(limit, _CANDIDATES))
-            if one not in found
+            one: Counter(terms_of(one)) for one in islice(candidates, max(limit, _CANDIDATES)) if one not in found
         }
 
     def fit(weights: Mapping[str, float], counts: Counter[str]) -> float:

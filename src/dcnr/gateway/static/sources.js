@@ -43,7 +43,7 @@ export const Sources = ({ sources, open = false }) =>
   sources?.length > 0 && html`
     <ol class="sources" aria-label="Sources">
       ${sources.map((one, at) => one
-        ? html`<li key=${one.id}><details open=${open}><summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary><p class="verbatim" dir="auto">${one.text}</p></details></li>`
+        ? html`<li key=${one.id}><details open=${open}><summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary><p class="verbatim" dir="auto">${one.text}</p><span class="muted note" dir="auto">${one.name}</span></details></li>`
         : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`)}
     </ol>`;
 

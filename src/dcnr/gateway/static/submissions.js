@@ -15,7 +15,7 @@ const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below t
 const PASSAGES_AT_ONCE = 10;
 
 // A document's passages as plain text. Lists only have the first one.
-function DocumentText({ document: { name, title, passages, count: total } }) {
+export function DocumentText({ document: { name, title, passages, count: total = passages.length } }) {
   const [wanted, setWanted] = useState("");
   const found = passages.filter(({ heading, text }) => `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()));
   const [shown, more] = useSome(found, PASSAGES_AT_ONCE);

@@ -40,6 +40,7 @@ class StoredDocuments:
         id, data = state.text_of(document, person)
         if new := id not in state.by_id:
             if person:
+                moderation.check_new(state, document.source_sha256)
                 submissions.count(person, math.ceil(len(data) / EXAMPLE_BYTES))
             await effects.write(text_key(id), data)
         summary = {

@@ -3,6 +3,7 @@ import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, Failure, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
+import { DocumentText } from "../submissions.js";
 import { bytes, count, moment, number, sentence } from "../words.js";
 
 function Searching() {
@@ -14,7 +15,7 @@ function Searching() {
         <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required /><button disabled=${busy}>Search</button>
       </form>
       <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
-      <p role="status">${found?.indexing ? "New documents are still being indexed." : found?.sources.length === 0 && "No passage fits."}</p>
+      <p role="status">${found?.indexing ? "New documents are still being indexed." : found?.sources.length === 0 && "No passage fits. Try fewer words, or those that the documents use."}</p>
     <//>`;
 }
 
@@ -43,6 +44,17 @@ function Upload({ me, list, onUploaded }) {
     <//>`;
 }
 
+// An entry of the list, which loads its document when it is opened.
+function Listed({ one }) {
+  const [document, setDocument] = useState(null);
+  const [load, { error }] = useAction(async () => setDocument(await send(`api/v1/documents/text?id=${one.id}`)));
+  return html`
+    <details class="listed" onToggle=${({ target }) => target.open && load()}>
+      <summary><bdi>${one.name}</bdi> <span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span></summary>
+      <${Failure} error=${error} />${document && html`<${DocumentText} document=${document} />`}
+    </details>`;
+}
+
 export function Documents({ me }) {
   const [list, setList] = useState(null);
   const [said, setSaid] = useState("");
@@ -62,7 +74,7 @@ export function Documents({ me }) {
       ${!shown.length && html`<${Empty}>${list ? "There are none yet." : "Loading…"}<//>`}
       ${shown.map((one) => html`
         <div key=${one.id} class="submission row">
-          <p><bdi>${one.name}</bdi><br /><span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span></p>
+          <${Listed} one=${one} />
           ${!key.isPersonal() && html`<button class="quiet" aria-label="Remove ${one.name}" disabled=${busy} onClick=${() => remove(one)}>Remove</button>`}
         </div>`)}${more}
     <//>

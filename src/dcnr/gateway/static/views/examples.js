@@ -4,6 +4,7 @@ import { useDraft } from "../drafts.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, Failure } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
+import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
 import { Submission, keptBy, usePages } from "../submissions.js";
 import { bytes, number } from "../words.js";
@@ -43,6 +44,8 @@ function Writing({ me, editing, onDone }) {
   const cancel = () => (draft === before || confirm("Discard your changes?")) && (setDraft(), setSaid(""), onDone());
   return html`
     <${Card} title=${editing ? "Edit your example" : "Teach the model"} aside=${editing && html`<button class="quiet" onClick=${cancel}>Cancel</button>`}>
+      ${editing?.reasons?.map((reason) => html`<p><b>Reason:</b> <bdi>${reason}</bdi></p>`)}
+      ${old.passages && html`<${Passages} ids=${old.passages} />`}
       <form class="column" onSubmit=${write}>
         <label class="field">Question<textarea name="question" rows="2" required value=${draft.question} onInput=${type} /></label>
         <label class="field">Good answer<textarea name="answer" rows="3" required value=${draft.answer} onInput=${type} /></label>
