@@ -59,7 +59,7 @@ async def cites(tab, model, club):
     assert set(await page.locator(".markdown a").all_inner_texts()) == {"site", "https://example.org"}
     await shows(page, "d [7], e [0], f [1][7], g [1], h [1] (https://example.org)", "[7]: https://example.org")
     prompt = bytes(model.asked[-1]["prompt"]).decode()
-    number = prompt[: prompt.index(SAUNA)].rpartition("[")[2][0]
+    number = prompt.partition(f"{SAUNA} [")[2][0]
     await tab.press(f"[{number}]")
     assert await page.get_by_label("Passage").locator("h2, .passage").all_inner_texts() == ["Spa · Hours", SAUNA]
     await tab.press("Close")

@@ -181,7 +181,7 @@ async def test_an_author_a_reviewer_and_a_producer_revise_their_decisions_on_the
         assert (await call(ben, "api/v1/submissions"))[1]["submissions"][0]["example"]["corrects"] == bad
         await edit(page, ana, local.home / "store")
         assert (await call(ana, "api/v1/submissions"))[1]["submissions"][0]["example"]["passages"] == cited
-        minutes = replace(RULES, name="minutes.md", passages=RULES.passages[:1]).to_bytes()
+        minutes = replace(RULES, name="minutes.md", source_sha256="1" * 64, passages=RULES.passages[:1]).to_bytes()
         uploaded = await send(local.address, m.UploadDocument(key=ana["key"], text=minutes))
         await freeze(local.address, tmp_path, (rules["id"], uploaded["id"]))
         await page.reload()
@@ -246,7 +246,7 @@ async def test_nothing_that_version_0_3_would_skip_is_logged_until_its_orchestra
             m.ModerateSubmission(submission=id, action="reopen"),
             m.ModerateSubmission(submission=id, action="delete"),
             m.AddDocument(text=RULES.to_bytes()),
-            m.UploadDocument(key=ana, text=RULES.to_bytes()),
+            m.UploadDocument(key=ana, text=replace(RULES, source_sha256="1" * 64).to_bytes()),
         )
         before = texts_in(processes.store)
         for request in requests:
