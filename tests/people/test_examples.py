@@ -7,6 +7,7 @@ import pytest
 
 from dcnr.data.chat.uploads import read_upload
 from dcnr.errors import InvalidData
+from dcnr.people.documents import Passage, with_passages, without_passages
 from dcnr.people.examples import RatedExample, held_out
 
 ASK = {"role": "user", "content": "Größe?"}
@@ -74,3 +75,8 @@ def test_examples_keep_their_split_and_a_held_out_question_is_never_trained_on()
     later, added = held_out([*old[2:], *new], [*splits[2:], *[""] * 6], questions, 5)
     assert (later, added) == ([*first[2:], True, True, False, False, True, False], ["a"])
     assert held_out([["q"]] * 30, [""] * 30, (), 3) == ([False] * 30, [])
+
+
+@pytest.mark.parametrize("passages", [{}, {2: Passage(title="Rules", text="Question: none")}])
+def test_the_question_is_found_again_in_a_message_with_passages(passages):
+    assert without_passages(with_passages("When?\nQuestion: where?", passages)) == "When?\nQuestion: where?"

@@ -23,6 +23,7 @@ PASSAGES_INSTRUCTION = (
 )
 """Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens. Frozen
 datasets have it too, so a new wording must be recognized beside this one."""
+_ASKING = f"{PASSAGES_INSTRUCTION}\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -111,4 +112,9 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
         )
         for number, one in passages.items()
     )
-    return "\n\n".join((*quoted, f"{PASSAGES_INSTRUCTION}\nQuestion: {question}"))
+    return "\n\n".join((*quoted, _ASKING + question))
+
+
+def without_passages(message: str) -> str:
+    """Returns the question in a message of :func:`with_passages`, and any other message as it is."""
+    return message.rpartition(_ASKING)[2]

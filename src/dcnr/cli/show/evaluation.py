@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import DCNRError
-from dcnr.people.documents import PASSAGES_INSTRUCTION
+from dcnr.people.documents import without_passages
 from dcnr.people.submissions import DATASET
 from dcnr.platform.shell import quote
 from dcnr.session.dataset import Manifest
@@ -74,7 +74,7 @@ def print_samples(results: Mapping[str, EvalResult]) -> None:
     in_step = len({(result.examples, result.too_long) for result in results.values()}) == 1
     for label, result in results.items():
         for number, sample in enumerate(result.samples):
-            question = sample.question.removesuffix(PASSAGES_INSTRUCTION).strip()  # Passages come before its end.
+            question = without_passages(sample.question).strip()
             asked = "... " * (len(question) > SHOWN_CHARACTERS) + question[-SHOWN_CHARACTERS:]
             fields = {"prompt:": asked, "expected:": _short(sample.expected)}
             block = blocks.setdefault(number if in_step else (question, sample.expected), fields)
