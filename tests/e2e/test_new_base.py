@@ -120,7 +120,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert (old.examples, new.examples, old.tokens, new.tokens) == (common, common, 4 * common, 2 * common)
     for label, result in (("current", old), ("candidate", new)):
         assert result.bits_per_byte == pytest.approx(result.loss * result.tokens / math.log(2) / (len("yes") * common))
-        assert re.search(rf"\n{label} +{result.bits_per_byte:.4f} ", shown)
+        assert re.search(rf"\n{label} .* {result.bits_per_byte:.4f} *\n", shown)
     assert new.bits_per_byte < old.bits_per_byte
     assert len(re.findall(r"prompt: +Is \d+ there\?\nexpected: +yes\ncurrent: .*\n(?: .*\n)*candidate: ", shown)) == 3
     assert club.chat() == before

@@ -35,11 +35,10 @@ SHOWN_CHARACTERS = 240
 def print_results(results: Sequence[EvalResult]) -> None:
     """Prints one row for each model, and warns of examples that were left out or not verified."""
     print_table(
-        ("model", "bits per byte", "loss", "perplexity", "exact match", "examples", "tokens", "too long", "pnodes"),
+        ("model", "loss", "perplexity", "exact match", "examples", "tokens", "too long", "pnodes", "bits per byte"),
         (
             (
                 f"{one.name.partition('@')[0]}@{one.step}" if one.session else one.name,
-                f"{one.bits_per_byte:.4f}",
                 f"{one.loss:.4f}",
                 f"{one.perplexity:,.2f}" if one.perplexity < 1e9 else f"{one.perplexity:.2e}",
                 _exact(one),
@@ -47,6 +46,7 @@ def print_results(results: Sequence[EvalResult]) -> None:
                 f"{one.tokens:,}",
                 f"{one.too_long:,}",
                 len(one.pnodes),
+                f"{one.bits_per_byte:.4f}",
             )
             for one in results
         ),

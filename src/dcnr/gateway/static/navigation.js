@@ -49,10 +49,8 @@ export function Navigation({ views, current, badges = {} }) {
   return html`
     <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${escape}>
       ${!room.matches && html`
-        <button class="quiet" aria-label="Views: ${[title, ...labels].join(", ")}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>
-          ${title}
-        </button>
-        <span class="badges">${badges.review && Badge([`${badges.review[0]} to review`, badges.review[1]])}${badges.vote && Badge(["vote", badges.vote[1]])}</span>`}
+        <span class="badges">${badges.review && Badge([`${badges.review[0]} to review`, badges.review[1]])}${badges.vote && Badge(["vote", badges.vote[1]])}</span>
+        <button class="quiet" aria-label="Views: ${[title, ...labels].join(", ")}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>${title}</button>`}
       <div hidden=${!room.matches && !open} onClick=${() => setOpen(false)}>
         ${views.map(([route, text]) => html`<a href="#/${route}" aria-current=${route === current && "page"}>${text}${badges[route] && Badge(badges[route])}</a>`)}
       </div>
