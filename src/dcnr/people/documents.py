@@ -18,7 +18,7 @@ PASSAGE_CHARACTERS = 4000
 LABEL_CHARACTERS = 300
 """Length limit of a document's name, and of a title or heading."""
 PASSAGES_INSTRUCTION = (
-    "If I ask for a fact, answer in one short sentence from the passages above, "
+    "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
     "followed by the passage's number in square brackets."
 )
 """Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens. Frozen
