@@ -22,7 +22,7 @@ from tests.dashboard.browser import browser, shows
 from tests.e2e.test_people import call, fits, press, visit
 
 CONTEXT = 1024
-"""Of the old model, for which each byte of a question is a token."""
+"""Context length of the old model, for which each byte of a question is a token."""
 PHONE, DESKTOP = {"width": 360, "height": 740}, {"width": 1400, "height": 900}
 JARGON = re.compile(r"held.out|mirror|frozen|interval", re.IGNORECASE)
 PASSAGE = "The club meets on Tuesdays at 7 in the <b>old mill</b>."

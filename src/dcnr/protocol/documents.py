@@ -108,7 +108,7 @@ class ModerateSubmission(Message):
     """A producer's decision about one submission. Answered by a :class:`~.people.Document`."""
 
     submission: str
-    """Its id or number."""
+    """Id or number of the submission."""
     action: str
     """``remove``, ``reopen``, or ``delete``, which also deletes the text."""
     reason: str = ""
