@@ -17,6 +17,8 @@ COPY --from=wheel /source/dist/*.whl ./
 ARG EXTRAS=pnode
 # A new volume gets the owner of the folder that it covers.
 RUN sh install --extras "$EXTRAS" dcnr-*.whl && mkdir -p .local/state/dcnr
+# With this file, a message about a missing extra says how to build the image again.
+RUN echo "$EXTRAS" > .local/share/dcnr/image-extras
 VOLUME /home/dcnr/.local/state/dcnr
 ENTRYPOINT ["dcnr"]
 CMD ["join"]

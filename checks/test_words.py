@@ -26,6 +26,8 @@ RETIRED = {
     r"answers? (?:to )?questions": "serve inference requests",
 }
 """Paraphrases that the documents must not use (regular expressions), each with the standard term."""
+BY_NAME = re.compile(r"""\bpipx? install (-\S+ )*['"]?dcnr(?![\w./-]| @|\[)|\bdcnr\[[\w,{}]+\](?! @)""")
+"""A requirement that names DCNR without a path or URL."""
 OLDER_NAMES = "## Older names"
 """Heading of the glossary's last section, which has to name retired terms."""
 
@@ -53,6 +55,17 @@ def test_vnodes_are_not_called_parts_or_components() -> None:
         f"{at(path, line)}: found {found[0]!r}, expected 'VNodes' or 'pipeline stage'"
         for path, line, text in texts()
         if (found := SYNONYM.search(text))
+    )
+
+
+def test_nobody_is_told_to_install_dcnr_by_its_name() -> None:
+    """pip would look the name up on PyPI, where it is not ours."""
+    pages = (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").rglob("*.py"))
+    report(
+        f"{at(path, number)}: found {found[0]!r}, expected `extra_command`, or in a guide a link to the extras"
+        for path in (*package_files(), *(SRC / "dcnr").rglob("*.js"), *pages)
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if (found := BY_NAME.search(line))
     )
 
 

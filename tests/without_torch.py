@@ -11,6 +11,9 @@ from pathlib import Path
 
 import pytest
 
+INSTALL_TORCH = "-m pip install 'torch>=2.13' --index-url https://download.pytorch.org/whl/cpu"
+"""End of the command that such an environment prints for adding torch."""
+
 
 def light_python(folder: Path) -> Path:
     """Makes the environment in ``folder`` unless it is there, and returns its interpreter."""

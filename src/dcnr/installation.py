@@ -1,9 +1,8 @@
-"""Whether this installation has torch, which the extra ``light`` leaves out, and the command that adds it."""
+"""Whether this installation has torch, which the extra ``light`` leaves out, and the commands that add packages to it."""
 
 from __future__ import annotations
 
 import importlib.util
-import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,9 +11,21 @@ from typing import Final
 
 from dcnr.config import TORCH_CPU_INDEX
 from dcnr.errors import Unavailable
+from dcnr.platform.shell import command_line
 
-INSTALL_TORCH: Final = f"pip install 'torch>=2.13' --index-url {TORCH_CPU_INDEX}"
-"""Command, for error messages, that installs torch's CPU build. Without the index, pip installs the far larger CUDA build on Linux."""
+TORCH: Final = "torch>=2.13"
+_HTTP: Final = ("starlette>=1", "uvicorn>=0.50", "prometheus-client>=0.22")
+_HF: Final = ("huggingface_hub>=1", "gguf>=0.19")
+REQUIREMENTS: Final = {
+    "light": ("llvmlite>=0.45", *_HTTP, *_HF),
+    "parquet": ("pyarrow>=19",),
+    "dask": ("distributed>=2025.1",),
+    "hf": _HF,
+    "gguf": ("gguf>=0.19",),
+    "http": _HTTP,
+    "lan": ("zeroconf>=0.140", "async-upnp-client>=0.43"),
+}
+"""The requirements of the extras, as in ``pyproject.toml``. A checkout may have no package metadata, or that of an older commit."""
 FLOAT_TRAINING: Final = "training other than LoRA on quantized weights"
 """What needs torch, as the subject of a message."""
 
@@ -24,14 +35,41 @@ def has_torch() -> bool:
     return importlib.util.find_spec("torch") is not None
 
 
-def torch_command() -> str:
-    """Returns the one command that adds torch to this installation: its installer's if it has one, or else pip's."""
+def pip_command(*arguments: str) -> str:
+    """Returns the command that runs ``pip install`` with ``arguments`` for this environment, which need not be the shell's."""
+    prefix, python = Path(sys.prefix), Path(sys.executable)
+    if (prefix / "install").is_file():  # An upgrade deletes the installer's environment, but keeps the link to it.
+        python = prefix.parent / "current" / "bin" / "python"
+    if python.name == "pythonw.exe":  # A service's interpreter, which prints nothing.
+        python = python.with_name("python.exe")
+    if importlib.util.find_spec("pip") is None:  # uv makes environments without pip.
+        return command_line("uv", "pip", "install", "--python", str(python), *arguments)
+    return command_line(str(python), "-m", "pip", "install", *arguments)
+
+
+def extra_command(extra: str) -> str:
+    """Returns the command that adds an extra to this installation.
+
+    It never gives pip the name ``dcnr``, which pip would look up on PyPI, where it is not ours.
+    """
     prefix = Path(sys.prefix)
+    if (
+        built_with := prefix.parent / "image-extras"
+    ).is_file():  # The Containerfile writes it. A container is read-only.
+        extras = f"{built_with.read_text(encoding='utf-8').strip()},{extra}"
+        return f"docker compose --profile community build --build-arg EXTRAS={extras}"
     if (installer := prefix.parent / "install.ps1").is_file():
-        return f'powershell -ExecutionPolicy Bypass -File "{installer}" -Extras pnode'
+        return f'powershell -ExecutionPolicy Bypass -File "{installer}" -Extras {extra}'
     if (prefix / "install").is_file():
-        return f"sh {shlex.quote(str(prefix.parent / 'current' / 'install'))} --extras pnode"
-    return INSTALL_TORCH.replace("'", '"') if sys.platform == "win32" else INSTALL_TORCH  # cmd has only double quotes.
+        return command_line("sh", str(prefix.parent / "current" / "install"), "--extras", extra)
+    if extra == "pnode":  # Without the index, pip installs the far larger CUDA build on Linux.
+        return pip_command(TORCH, "--index-url", TORCH_CPU_INDEX)
+    return pip_command(*REQUIREMENTS[extra])
+
+
+def torch_command() -> str:
+    """Returns the one command that adds torch to this installation."""
+    return extra_command("pnode")
 
 
 def torch_missing(subject: str) -> Unavailable:

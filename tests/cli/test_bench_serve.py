@@ -11,6 +11,7 @@ from dcnr.devtools.bench import serve, serve_gguf, serve_latency, serve_load, se
 from dcnr.devtools.bench.serve_llama_cpp import BatchedBenchEngine
 from dcnr.devtools.bench.serve_models import random_model
 from dcnr.errors import ComputeError, UsageError
+from dcnr.installation import pip_command
 from tests import llama_cpp, random_gguf
 from tests.cli.test_usage import dcnr as command
 
@@ -35,8 +36,8 @@ def test_programs_that_are_not_installed_are_left_out(monkeypatch):
     others = ("transformers", "fp16", "llama.cpp")
     first, second, *lines = serve.run("tiny", random_model(TINY), [9], others, rounds=2)
     assert [first["left_out"], second["left_out"]] == [
-        "transformers: pip install transformers",
-        "llama.cpp: pip install xllamacpp gguf",
+        f"transformers: {pip_command('transformers')}",
+        f"llama.cpp: {pip_command('xllamacpp', 'gguf')}",
     ]
     names = ["prompt_fp16", "1_answers_fp16", "bandwidth", "4_answers_fp16", "16_answers_fp16"]
     assert [line["figure"].removeprefix("tiny_9_") for line in lines] == names

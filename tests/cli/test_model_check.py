@@ -118,7 +118,7 @@ def test_only_the_errors_of_transformers_are_blamed_on_it(make, transformers, mo
     with pytest.raises(KeyError):
         checked(folder)
     monkeypatch.setattr(transformers.AutoConfig, "from_pretrained", fail)
-    assert checked(folder)[1].endswith("Try pip install --upgrade transformers")
+    assert checked(folder)[1].endswith(" -m pip install --upgrade transformers")
 
 
 def test_a_gguf_file_is_refused(transformers, tmp_path):  # noqa: F811

@@ -16,7 +16,7 @@ from dcnr.cli.doctor.doctor import check_torch
 from dcnr.compute import numeric_class
 from dcnr.compute.environment import prepare
 from dcnr.errors import Unavailable, UsageError
-from dcnr.installation import INSTALL_TORCH
+from dcnr.installation import torch_command
 
 portable_machine = pytest.mark.skipif(
     platform.machine() not in ("x86_64", "AMD64") or not torch.cpu._is_avx2_supported(), reason="an x86 CPU with AVX2"
@@ -110,10 +110,10 @@ def test_portable_kernels_are_for_x86(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_without_torch_the_message_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "torch", None)  # Python's way to say that a module cannot be imported.
     with pytest.raises(
-        Unavailable, match=r"needs torch, which is not installed here: pip install 'torch>=2\.13' --index"
+        Unavailable, match=r"needs torch, which is not installed here: .* -m pip install 'torch>=2\.13' --index"
     ):
         prepare(1)
-    assert check_torch().fix.startswith(INSTALL_TORCH)
+    assert check_torch().fix == torch_command()
 
 
 @portable_machine

@@ -147,7 +147,7 @@ class TestFormats:
     def test_without_pyarrow_the_extra_is_named(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, "pyarrow", None)
         monkeypatch.setitem(sys.modules, "pyarrow.compute", None)
-        with pytest.raises(UsageError, match=r"a\.parquet: parquet needs pyarrow: pip install 'dcnr\[parquet\]'"):
+        with pytest.raises(UsageError, match=r"a\.parquet: parquet needs pyarrow: .*pip install .*pyarrow>="):
             read_columns([write(tmp_path / "a.parquet", b"PAR1")])
 
     def test_files_of_the_same_columns_continue_each_other(self, tmp_path: Path) -> None:

@@ -14,7 +14,6 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.config import LIMITS
-from dcnr.installation import INSTALL_TORCH
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.int8_base import INT8_CLASS
@@ -34,7 +33,7 @@ from tests.e2e.test_releases import Half
 from tests.released import python_path
 from tests.sources import ROOT
 from tests.waiting import until
-from tests.without_torch import light_python, without_torch
+from tests.without_torch import INSTALL_TORCH, light_python, without_torch
 
 __all__ = ["processes"]
 

@@ -27,6 +27,7 @@ from dcnr.huggingface.families import family_of
 from dcnr.huggingface.gguf_tokenizer_table import LLAMA3_WORDS, TEKKEN_WORDS
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import PLAIN
+from dcnr.installation import extra_command
 from dcnr.model.analysis import analyse
 from dcnr.roles.pretrained import save_gguf
 from dcnr.session.release import TOKENIZER_CONFIG
@@ -398,4 +399,4 @@ def test_the_command(tmp_path, monkeypatch):
     assert "no Modelfile is written" in run("a.gguf", "--force").stderr
     assert [path.name for path in tmp_path.iterdir()] == ["a.gguf"]
     monkeypatch.setattr(importlib.util, "find_spec", lambda _: None)
-    assert "pip install 'dcnr[gguf]'" in run("b.gguf").stderr
+    assert extra_command("gguf") in run("b.gguf").stderr

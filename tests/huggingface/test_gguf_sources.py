@@ -117,7 +117,7 @@ def test_a_missing_file_is_not_looked_up_on_the_hub(name, hub):
 
 def test_the_missing_package_is_named(file, monkeypatch):
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
-    with pytest.raises(UsageError, match=r"pip install 'dcnr\[gguf\]'"):
+    with pytest.raises(UsageError, match=r"pip install .*gguf>="):
         dcnr.pretrained(file)
 
 

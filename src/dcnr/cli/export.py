@@ -21,6 +21,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
+from dcnr.installation import extra_command
 from dcnr.runtime.durable import remove, replacing
 
 if TYPE_CHECKING:
@@ -177,7 +178,7 @@ def export_gguf(
     if not file.name.isprintable():
         raise UsageError(f"expected a name of printable characters, which a Modelfile needs, found {file.name!r}")
     if importlib.util.find_spec("gguf") is None:
-        raise UsageError("export-gguf needs the package gguf: pip install 'dcnr[gguf]'")
+        raise UsageError(f"export-gguf needs the package gguf: {extra_command('gguf')}")
     with open_client(network) as net, progress_bar() as progress, _naming(file):
         weights = net.weights(name)
         base = None if merge or dtype or not analyse(weights.definition).gguf else weights.base

@@ -17,6 +17,7 @@ from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
+from dcnr.installation import extra_command
 from dcnr.model.weight_formats import precisions
 from dcnr.platform.shell import quote
 from dcnr.roles.state import state_folder
@@ -156,7 +157,7 @@ def open_keys(url: str, file: Path | None) -> tuple[str, ...]:
     """Returns the API keys in ``file`` (none for ``None``), and prints the key if it had to be created. Raises :class:`Unavailable` if the
     gateway's packages are missing, or if the file has no key."""
     if not has_packages():
-        raise Unavailable("the gateway needs more packages: pip install 'dcnr[http]'")
+        raise Unavailable(f"the gateway needs more packages: {extra_command('http')}")
     if file is None:
         return ()
     from dcnr.runtime.keys import open_api_keys

@@ -22,6 +22,7 @@ from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import say
 from dcnr.config import LIMITS
 from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
+from dcnr.installation import extra_command
 from dcnr.membership.invite import Invite
 from dcnr.platform import processes
 from dcnr.roles.state import joined_home
@@ -202,7 +203,7 @@ def _page_address(text: str) -> str:
             f"--http {text}: whoever reaches this dashboard commands the PNode, so it needs a loopback address"
         )
     if not has_packages():
-        raise Unavailable("--http needs more packages: pip install 'dcnr[http]'")
+        raise Unavailable(f"--http needs more packages: {extra_command('http')}")
     return address
 
 

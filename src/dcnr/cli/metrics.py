@@ -10,6 +10,7 @@ import typer
 from dcnr.cli.gateway import has_packages, open_keys
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unavailable, UsageError
+from dcnr.installation import extra_command
 from dcnr.system.addresses import PORT_MOST, is_local, parse_listen
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def parse_metrics(text: str) -> str:
     """Parses ``--metrics``. Raises :class:`UsageError`, and :class:`Unavailable` if packages are missing."""
     address = parse_listen(text, "--metrics")
     if not has_packages():
-        raise Unavailable("--metrics needs more packages: pip install 'dcnr[http]'")
+        raise Unavailable(f"--metrics needs more packages: {extra_command('http')}")
     return address
 
 

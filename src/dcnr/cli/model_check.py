@@ -16,7 +16,6 @@ from dcnr.cli.show.output import EXIT_FAILURE, print_fields, print_json, size
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
-_INSTALL = "pip install --upgrade transformers"
 _ONLY_INT8 = (
     ". The import is right, because float32 agrees. If the model is sensitive to rounding, use --serve-precision fp16"
 )
@@ -41,7 +40,7 @@ def check(
     from dcnr.huggingface import read_pretrained
     from dcnr.huggingface.fields import CONFIG
     from dcnr.huggingface.small_files import file_in, read_json
-    from dcnr.installation import torch_command
+    from dcnr.installation import pip_command, torch_command
     from dcnr.model.weight_formats import DEFAULT_FORMAT
     from dcnr.roles.capabilities import serving_threads
     from dcnr.roles.serving import chosen_backend
@@ -49,7 +48,7 @@ def check(
     try:
         from dcnr.verification.model_check.comparison import compare
     except ImportError as error:
-        install = torch_command() if error.name == "torch" else _INSTALL
+        install = torch_command() if error.name == "torch" else pip_command("--upgrade", "transformers")
         raise Unavailable(f"the check needs torch and transformers ({error.msg}): {install}") from error
     folder, backend = _folder(source, revision, yes), chosen_backend(DEFAULT_FORMAT.name, serving_threads(0))
     model = read_pretrained(folder, context_most=tokens)

@@ -16,6 +16,7 @@ from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.gguf_variants import PREFERRED, choose, is_gguf_name, parts_of, stem_of, variant_of
 from dcnr.huggingface.small_files import read_json
+from dcnr.installation import extra_command
 
 MAGIC = b"GGUF"
 _OLLAMA_DEFAULTS = ("registry.ollama.ai", "library")
@@ -54,7 +55,7 @@ class GgufSource:
 
     def __post_init__(self) -> None:
         if importlib.util.find_spec("gguf") is None:
-            raise UsageError("GGUF files need the package gguf: pip install 'dcnr[gguf]'")
+            raise UsageError(f"GGUF files need the package gguf: {extra_command('gguf')}")
 
     def origin(self) -> dict[str, str | int]:
         """Returns the origin of a release of the model, with its default name and a digest, for which a local file is read once."""

@@ -28,6 +28,7 @@ from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variant_of
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shards
+from dcnr.installation import extra_command
 from dcnr.model.memory import mb
 from dcnr.platform import files
 from dcnr.runtime.durable import lock, remove
@@ -444,7 +445,7 @@ def _errors(name: str, revision: str) -> Iterator[None]:
     try:
         from huggingface_hub import constants, errors
     except ImportError as error:
-        raise UsageError("models of the Hugging Face Hub need huggingface_hub: pip install 'dcnr[hf]'") from error
+        raise UsageError(f"models of the Hugging Face Hub need huggingface_hub: {extra_command('hf')}") from error
     host = constants.ENDPOINT.partition("://")[2]
     try:
         yield

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,8 @@ from typing import Any
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.named_templates import merged_templates
-from dcnr.platform.shell import quote
+from dcnr.installation import pip_command
+from dcnr.platform.shell import command_line
 
 TOKENIZER = "tokenizer.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
@@ -120,8 +122,8 @@ def check_tokenizer_format(folder: Path) -> None:
             "import sys, transformers; transformers.AutoTokenizer.from_pretrained(sys.argv[1])"
             ".backend_tokenizer.save(sys.argv[2])"
         )
+        convert = command_line(sys.executable, "-c", program, str(folder), str(folder / TOKENIZER))
         raise InvalidData(
             f"{folder}: found a tokenizer only as {' and '.join(others)}, expected {TOKENIZER}. Convert it, then import the model "
-            f"again: pip install transformers sentencepiece protobuf; python -c '{program}' {quote(str(folder))} "
-            f"{quote(str(folder / TOKENIZER))}"
+            f"again: {pip_command('transformers', 'sentencepiece', 'protobuf')}; {convert}"
         )

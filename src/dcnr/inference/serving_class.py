@@ -13,9 +13,10 @@ from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, served_vnodes
 from dcnr.inference.layers import kernel_family
 from dcnr.inference.sampler import TokenQuery, process_logits
+from dcnr.installation import extra_command
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.gguf_self_test import why_wrong
-from dcnr.kernels.target import INSTALL, NATIVE, find_target
+from dcnr.kernels.target import NATIVE, find_target
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.declarations import BASE_KERNELS
@@ -43,7 +44,9 @@ def find_backend(precision: str, threads: int, target: str = NATIVE) -> Backend:
         return Backend(target=None, threads=threads, fallback=str(error))
     except (AttributeError, TypeError) as error:
         return Backend(
-            target=None, threads=threads, fallback=f"this version of llvmlite does not fit ({error}): {INSTALL}"
+            target=None,
+            threads=threads,
+            fallback=f"this version of llvmlite does not fit ({error}): {extra_command('light')}",
         )
 
 

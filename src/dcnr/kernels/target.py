@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from dcnr.errors import Unavailable, UsageError
+from dcnr.installation import extra_command
 from dcnr.platform import files
 from dcnr.runtime.durable import replace_whole
 
 NATIVE: Final = "native"
-INSTALL: Final = "pip install 'llvmlite>=0.45'"
 _AVX2: Final = ("avx2", "fma", "f16c", "bmi", "bmi2", "lzcnt", "movbe")
 _LEVELS: Final = {
     "sse2": ("x86-64", ("sse2",)),
@@ -55,7 +55,7 @@ def _llvm() -> Any:
         llvm.initialize_native_asmprinter()
         llvm.check_jit_execution()
     except (ImportError, OSError) as error:
-        raise Unavailable(f"llvmlite cannot compile kernels here ({error}): {INSTALL}") from error
+        raise Unavailable(f"llvmlite cannot compile kernels here ({error}): {extra_command('light')}") from error
     return llvm
 
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dcnr.errors import ComputeError, UsageError
-from dcnr.kernels.target import INSTALL, cache_in
+from dcnr.installation import extra_command
+from dcnr.kernels.target import cache_in
 from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.roles.serving import KERNEL_CACHE, KERNELS, chosen_target
 
@@ -24,7 +25,7 @@ def why_no_int8_training() -> str:
             return f"{KERNELS} is torch"
     except UsageError as error:
         return str(error)
-    return "" if importlib.util.find_spec("llvmlite") else f"llvmlite is not installed: {INSTALL}"
+    return "" if importlib.util.find_spec("llvmlite") else f"llvmlite is not installed: {extra_command('light')}"
 
 
 def chosen_engines(threads: int) -> Engines:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable, UsageError
-from dcnr.installation import torch_command
+from dcnr.installation import pip_command, torch_command
 from dcnr.membership.names import invented
 from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
@@ -68,6 +68,7 @@ class Narrator:
 
     def _sentence(self, activity: Activity) -> str:
         text = sentence(activity, self._status, self._reason)
+        text = text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
         return f"{text}. Add it, and start the PNode again: {torch_command()}" if NO_TORCH in text else text
 
     async def run(self) -> None:

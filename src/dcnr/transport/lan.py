@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import UsageError
+from dcnr.installation import extra_command
 from dcnr.membership.invite import Invite
 from dcnr.membership.reachability import is_ip, join_address
 from dcnr.trust.charter import NAME_BYTES
@@ -40,7 +41,7 @@ async def announced(
         from zeroconf import InterfaceChoice, NonUniqueNameException, ServiceInfo
         from zeroconf.asyncio import AsyncZeroconf
     except ImportError:
-        logger.info("machines on the local network do not find this community: pip install 'dcnr[lan]' lets them")
+        logger.info("machines on the local network do not find this community: `%s` lets them", extra_command("lan"))
         hosts = {}
     if not hosts:
         yield
@@ -72,7 +73,7 @@ async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Announce
         from zeroconf import InterfaceChoice, ServiceStateChange
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
     except ImportError as error:
-        raise UsageError("--lan needs the library zeroconf: pip install 'dcnr[lan]'") from error
+        raise UsageError(f"--lan needs the library zeroconf: {extra_command('lan')}") from error
     names: list[str] = []
 
     def changed(*, name: str, state_change: ServiceStateChange, **_: object) -> None:

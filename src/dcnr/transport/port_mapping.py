@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from dcnr.installation import extra_command
 from dcnr.membership.reachability import PortMapping
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ class PortMapper:
         try:
             from async_upnp_client.exceptions import UpnpError
         except ImportError:
-            return PortMapping(reason="DCNR can do that after `pip install 'dcnr[lan]'`")
+            return PortMapping(reason=f"DCNR can do that after `{extra_command('lan')}`")
         if ":" in host:
             return PortMapping(reason="port mapping is only for IPv4")
         try:

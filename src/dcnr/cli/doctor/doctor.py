@@ -17,9 +17,9 @@ from dcnr.cli.connection import open_client, running_networks
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, print_json, printable, say, size
 from dcnr.cli.up import is_free
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, TORCH_CPU_INDEX
 from dcnr.errors import ComputeError, DCNRError, StoreError, UsageError
-from dcnr.installation import INSTALL_TORCH, has_torch, torch_command
+from dcnr.installation import TORCH, has_torch, pip_command, torch_command
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.platform import files, machine
 from dcnr.roles.pnode_options import REACHABILITY
@@ -56,7 +56,8 @@ def check_torch() -> Check:
         import torch
     except (ImportError, OSError) as error:
         if has_torch():
-            return Check(name="torch", found=str(error), fix=f"repair it, or remove it: {INSTALL_TORCH}", fatal=True)
+            repair = pip_command("--force-reinstall", TORCH, "--index-url", TORCH_CPU_INDEX)
+            return Check(name="torch", found=str(error), fix=f"repair it, or remove it: {repair}", fatal=True)
         found = "not installed, so a PNode here serves models and fine-tunes them on quantized weights, but trains no others"
         return Check(name="torch", found=found, fix=torch_command())
     return Check(name="torch", found=f"{torch.__version__}, {torch.backends.cpu.get_cpu_capability()}")

@@ -8,6 +8,8 @@ import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
 
+from dcnr.installation import TORCH, pip_command
+
 _BUILDS = {
     "x86_64": {"cu130": range(75, 130), "cu126": range(50, 100)},
     "aarch64": {"cu130": range(80, 130), "cu126": range(80, 100)},
@@ -15,7 +17,7 @@ _BUILDS = {
 """The compute capabilities, times ten, for which the builds of torch 2.13 and 2.14 have kernels. The preferred build is first."""
 _DRIVERS = {"cu130": 580, "cu126": 525}
 """The oldest driver for each build."""
-_INSTALL = "pip install --force-reinstall 'torch>=2.13' --index-url https://download.pytorch.org/whl/"
+_INDEXES = "https://download.pytorch.org/whl/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,4 +60,5 @@ def build_advice(card: Card | None) -> str:
     update = f"update the driver from {card.driver} to {_DRIVERS[build]} or newer, and " * (
         card.driver < _DRIVERS[build]
     )
-    return f"{update}install the CUDA build of torch for its {about} (3 GB): {_INSTALL}{build}"
+    command = pip_command("--force-reinstall", TORCH, "--index-url", _INDEXES + build)
+    return f"{update}install the CUDA build of torch for its {about} (3 GB): {command}"

@@ -21,6 +21,7 @@ from dcnr.data.remote.splits import Splits, splits
 from dcnr.data.remote.web import Web, WebPage, shown
 from dcnr.dataservice.file_kinds import is_data, is_of_program
 from dcnr.errors import InvalidData, NotInThisVersion, Refused, Unavailable, UsageError
+from dcnr.installation import extra_command
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import portable_name
 
@@ -276,7 +277,7 @@ def _write_parquet(path: Path, copy: Path, name: str) -> None:
         import pyarrow
         from pyarrow import ipc, parquet
     except ImportError as error:
-        raise UsageError(f"{name}: arrow needs pyarrow: pip install 'dcnr[parquet]'") from error
+        raise UsageError(f"{name}: arrow needs pyarrow: {extra_command('parquet')}") from error
     copy.parent.mkdir(parents=True, exist_ok=True)
     try:
         with pyarrow.memory_map(str(path)) as file:

@@ -28,6 +28,7 @@ from dcnr.data.remote.circuit_breaker import CircuitBreaker, server_of
 from dcnr.data.remote.shard_cache import Claim, ShardCache
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
 from dcnr.ids import Sha256
+from dcnr.installation import extra_command
 from dcnr.session.dataset import Column, Manifest
 from dcnr.session.origin import Origin, OriginFile
 
@@ -309,7 +310,7 @@ def _row_groups(
         from pyarrow import parquet
     except ImportError as error:
         raise Refused(
-            f"{file.uri}: parquet needs pyarrow, which is not installed here: pip install 'dcnr[parquet]'"
+            f"{file.uri}: parquet needs pyarrow, which is not installed here: {extra_command('parquet')}"
         ) from error
     try:
         reader: Any = parquet.ParquetFile(source)

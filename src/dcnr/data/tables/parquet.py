@@ -14,6 +14,7 @@ from dcnr.data.tables.advice import change, numbering
 from dcnr.data.tables.cells import Labels
 from dcnr.data.tables.series import MISSING_REMEDY, Contents, Series, TableOptions, composed
 from dcnr.errors import InvalidData, UsageError
+from dcnr.installation import extra_command
 from dcnr.platform.shell import quote
 from dcnr.session.dataset import listed
 
@@ -86,7 +87,7 @@ def names_in(path: Path) -> tuple[str, ...]:
 
 
 def _lacks_pyarrow(path: Path) -> UsageError:
-    return UsageError(f"{path}: parquet needs pyarrow: pip install 'dcnr[parquet]'")
+    return UsageError(f"{path}: parquet needs pyarrow: {extra_command('parquet')}")
 
 
 def uncompressed_bytes(path: Path, options: TableOptions) -> int:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.errors import InvalidData, UsageError
+from dcnr.installation import extra_command
 
 BATCH_RECORDS = 256
 BATCH_BYTES = 8 << 20
@@ -20,7 +21,7 @@ def opened(path: Path) -> Iterator[Any]:
     try:
         from pyarrow import ArrowException, parquet
     except ImportError as error:
-        raise UsageError(f"{path}: parquet needs pyarrow: pip install 'dcnr[parquet]'") from error
+        raise UsageError(f"{path}: parquet needs pyarrow: {extra_command('parquet')}") from error
     try:
         # Without a buffer, a whole row group would be in memory.
         with parquet.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as table:

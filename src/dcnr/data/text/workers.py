@@ -13,6 +13,7 @@ from typing import Any
 
 from dcnr.data.text.tokenizer import Tokenizer
 from dcnr.errors import DCNRError, Unavailable, Unreachable, UsageError
+from dcnr.installation import extra_command
 
 THREADS_MOST = 64
 CONNECT_S = 10.0
@@ -42,7 +43,7 @@ def workers(tokenizer: Tokenizer, scheduler: str) -> Iterator[Workers]:
     try:
         distributed: Any = import_module("distributed")
     except ImportError as error:
-        raise UsageError(f"--dask {scheduler}: Dask is not installed here: pip install 'dcnr[dask]'") from error
+        raise UsageError(f"--dask {scheduler}: Dask is not installed here: {extra_command('dask')}") from error
     try:
         client = distributed.Client(scheduler, timeout=CONNECT_S, set_as_default=False)
     except (OSError, ValueError, ImportError) as error:

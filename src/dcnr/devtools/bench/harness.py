@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dcnr.cli.show.output import warn
 from dcnr.devtools.bench.processes import JsonChild, Measurement
 from dcnr.errors import Unavailable
+from dcnr.installation import pip_command
 from dcnr.model import templates
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
@@ -97,7 +98,9 @@ def alternate(
 def require(package: str) -> None:
     """Raise :class:`Unavailable` unless the package of a baseline is installed."""
     if importlib.util.find_spec(package) is None:
-        raise Unavailable(f"this benchmark compares with {package}, which is not installed here: pip install {package}")
+        raise Unavailable(
+            f"this benchmark compares with {package}, which is not installed here: {pip_command(package)}"
+        )
 
 
 class Testbed(ExitStack):

@@ -21,6 +21,7 @@ from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine,
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
 from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.compiler import Backend
+from dcnr.installation import pip_command
 from dcnr.model.inference_memory import kv_capacity
 from dcnr.roles.serving import chosen_backend
 
@@ -154,7 +155,7 @@ def run(name: str, model: BenchModel, contexts: Sequence[int], others: Sequence[
             if all(map(importlib.util.find_spec, packages)):
                 engines[other] = make()
             else:
-                yield {"model": name, "left_out": f"{other}: pip install {' '.join(packages)}"}
+                yield {"model": name, "left_out": f"{other}: {pip_command(*packages)}"}
         for context, count, speeds in speeds_of(name, engines, contexts, rounds, model.vocab):
             yield from figures(name, context, count, speeds)
             if count == 1:

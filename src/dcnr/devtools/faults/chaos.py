@@ -20,7 +20,7 @@ from dcnr.cli.options import JsonOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, say, warn
 from dcnr.devtools.faults.chaos_plan import faults, parse_duration, parse_kinds, windows
 from dcnr.errors import DCNRError, Unavailable, UsageError
-from dcnr.installation import require_torch
+from dcnr.installation import extra_command, require_torch
 
 if TYPE_CHECKING:
     from dcnr.devtools.faults.chaos_report import Report
@@ -133,7 +133,7 @@ def _soak(for_s: float, every_s: float, seed: int, json: bool) -> None:
     require_torch("the soak test")
     if (nginx := shutil.which("nginx") or shutil.which("/usr/sbin/nginx")) is None or not has_packages():
         raise Unavailable(
-            "--soak needs the proxy nginx on the PATH (`apt install nginx`), and `pip install 'dcnr[http]'`"
+            f"--soak needs the proxy nginx on the PATH (`apt install nginx`), and `{extra_command('http')}`"
         )
     folder = Path(tempfile.mkdtemp(prefix="dcnr-soak-"))
     os.environ["XDG_STATE_HOME"] = str(folder)  # The user's own key stays out of this community.

@@ -16,7 +16,7 @@ import typer
 
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.show.output import EXIT_FAILURE, print_table, say, say_generated
-from dcnr.installation import require_torch
+from dcnr.installation import extra_command, require_torch
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
@@ -77,7 +77,7 @@ def demo(
         with processes as local, connect(local.address) as net:
             say(f"network at {local.address} after {time.monotonic() - begun:.1f} s")
             page = "".join(f"http://{child.address}/" for child in local.gateways)
-            missing = "the dashboard needs more packages: pip install 'dcnr[http]'"
+            missing = f"the dashboard needs more packages: {extra_command('http')}"
             say(f"watch it in a browser: {page}" if page else missing)
             network_file = home / "demo.yaml"
             network_file.write_bytes(dump_network(templates.preset("demo").definition()).encode())

@@ -21,6 +21,7 @@ from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.compiler import Backend
 from dcnr.inference.serving_class import backend_for
 from dcnr.inference.special_tokens import named_tokens
+from dcnr.installation import pip_command
 from dcnr.model.analysis import analyse
 from dcnr.verification.model_check import in_dcnr, in_transformers
 
@@ -63,7 +64,7 @@ def compare(folder: Path, model: Folder, backend: Backend, progress: Progress) -
         expected = in_transformers.hidden_states(folder, tokens, kept, partial(progress, "transformers"))
     except (ValueError, KeyError, TypeError, AttributeError) as error:  # Usually, transformers is older than the model.
         raise Unavailable(
-            f"transformers cannot run the model: {error}. Try pip install --upgrade transformers"
+            f"transformers cannot run the model: {error}. Try {pip_command('--upgrade', 'transformers')}"
         ) from error
     if tokenizer:
         results |= _compare_texts(model, tokenizer, theirs)
