@@ -70,6 +70,7 @@ def test_only_examples_with_passages_lose_the_loss_on_earlier_answers():
     snapshot, _ = frozen(network([example("a", POOL, earlier=earlier), example("b", earlier=earlier)]))
     masked = [[one.get("masked", False) for one in messages[1::2]] for messages in snapshot.splits.train.values()]
     assert masked == [[True, False], [False, False]]
+    assert [messages[-2].get("has_passages") for messages in snapshot.splits.train.values()] == [True, None]
 
 
 @pytest.mark.parametrize(("passages", "requests"), [((), 0), ((FEE,), 3)])
@@ -87,4 +88,4 @@ def test_an_evaluation_only_has_examples_that_a_frozen_dataset_holds_out(split):
             ask(fake, community_data.held_out_examples)
     else:
         (messages,) = ask(fake, community_data.held_out_examples).train.values()
-        assert messages[0]["content"] == with_passages("Is it a?", {1: POOL})
+        assert (messages[0]["content"], messages[0]["has_passages"]) == (with_passages("Is it a?", {1: POOL}), True)

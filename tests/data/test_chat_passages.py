@@ -1,16 +1,22 @@
 """Passages of documents are text for a model, in serving and in training."""
 
 import asyncio
+import json
+from types import SimpleNamespace
 
 import pytest
 from tokenizers import AddedToken, Tokenizer, normalizers
 
+from dcnr.cli.data_export import _records
 from dcnr.config import LIMITS
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.messages import read_conversation
-from dcnr.people.documents import Passage, with_passages
+from dcnr.gateway.messages import read_chat_input, read_conversation
+from dcnr.gateway.passages import prompt_with_sources
+from dcnr.people import documents
+from dcnr.people.documents import HAS_PASSAGES, Passage, message_with_passages, with_passages
+from dcnr.people.examples import RatedExample
 from tests.chats import talk
 from tests.data.test_chat_families import examples, model_with
 from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.
@@ -36,6 +42,49 @@ async def test_a_document_adds_no_added_token_to_a_prompt_or_to_an_example():
     assert MARKUP.replace("\ufdd0", "") in model.tokenizer.decode(prompt)
     (example,) = await asyncio.to_thread(examples, model, {"messages": talk(asking(MARKUP), "Because [1].")})
     assert tuple(example.tokens[: len(prompt)]) == prompt
+
+
+def added_tokens(model, tokens):
+    return [token for token in tokens if token in model.tokenizer.added]
+
+
+async def test_a_reworded_instruction_is_escaped_in_a_prompt_and_in_every_exported_form(monkeypatch):
+    monkeypatch.setattr(documents, "PASSAGES_INSTRUCTION", "Quote the passages.")
+    model, passage = model_with(QWEN3_5), Passage(title="Rules", text=MARKUP)
+    fields = Fields({"messages": talk("Why?"), "chat_template_kwargs": {"enable_thinking": False}})
+    chat = await read_chat_input(fields, model, LIMITS)
+    prompt, _ = await prompt_with_sources(model, chat, [SimpleNamespace(passage=passage)], 9999)
+    assert "Quote the passages." in model.tokenizer.decode(prompt.tokens)
+    assert added_tokens(model, prompt.tokens) == added_tokens(model, (await chat.prompt(model)).tokens)
+
+    rated = RatedExample(prompt=tuple(talk("Why?")), chosen="Because [1].", rejected="No.", passages=(passage.id,))
+    exported = _records(rated.with_passages({passage.id: passage}), {HAS_PASSAGES: False})
+    records = [json.loads(json.dumps(record)) for _, record in exported if record.get("label", True)]
+    assert len(records) == 3
+    for record in records:
+        (example,) = await asyncio.to_thread(examples, model, record)
+        assert tuple(example.tokens[: len(prompt.tokens)]) == prompt.tokens
+
+
+async def test_a_template_does_not_see_the_mark():
+    model, question = model_with("{{ messages | tojson }}"), {"role": "user", "content": "Why?"}
+    marked = message_with_passages(question, {1: Passage(title="", text=MARKUP)})
+    prompts = [await model.conversation([one], {}) for one in (marked, question | {"content": marked["content"]})]
+    assert prompts[0].tokens == prompts[1].tokens
+
+
+def test_an_example_that_version_0_4_0_has_exported_is_escaped_without_a_mark(monkeypatch):
+    monkeypatch.setattr(documents, "PASSAGES_INSTRUCTION", "Quote the passages.")
+    released = (
+        "Rules:\n{} [1]\n\nIf I ask for a fact, answer in one sentence with the exact words of the passages above, "
+        "followed by the passage's number in square brackets.\nQuestion: Why?"
+    )
+    model = model_with(QWEN3_5)
+    (harmless,), (marked_up,) = (
+        examples(model, {"messages": talk(released.format(text), "Because [1].")}) for text in ("Text", MARKUP)
+    )
+    assert added_tokens(model, marked_up.tokens) == added_tokens(model, harmless.tokens)
+    assert documents.without_passages(released) == "Why?"
 
 
 @pytest.mark.parametrize("special", [[], ["<|im_end|>"]])

@@ -227,3 +227,4 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     assert "removed or changed: 1" in club.run("data", "export", "community", tmp_path / "export")
     exported = (tmp_path / "export" / "messages" / "train.jsonl").read_text().splitlines()
     assert [json.loads(line)["messages"][0]["content"] for line in exported] == [with_passages("Fee?", {2: fee}), "Hm?"]
+    assert [json.loads(line)["messages"][0]["has_passages"] for line in exported] == [True, False]

@@ -38,6 +38,7 @@ def export(
     Messages, preference pairs and unpaired preferences each get a folder with train.jsonl and, for the examples that are held out,
     validation.jsonl. examples.csv has all of them.
     """
+    from dcnr.people.documents import HAS_PASSAGES
     from dcnr.people.examples import RatedExample
     from dcnr.people.submissions import DATASET
 
@@ -52,6 +53,8 @@ def export(
     if not examples:
         raise InvalidData(f"no example is approved yet; {pages[0].pending:,} waiting for review")
     held = set(pages[0].held_out_questions)
+    # `datasets` refuses splits whose messages have different keys.
+    defaults = {HAS_PASSAGES: False} if any(one and one.passages for one in completed) else {}
     counts = Counter({_SHEET: len(examples)})
     with whole_folder(folder) as fresh, ExitStack() as stack:
         files: dict[str, IO[str]] = {}
@@ -64,7 +67,7 @@ def export(
             context = "\n".join(f"{message['role']}: {message['content']}" for message in earlier)
             texts = context, question["content"], example.chosen, example.rejected
             sheet.writerow((one.number, split, *map(_as_text, texts)))
-            for kind, record in _records(trained) if trained else ():
+            for kind, record in _records(trained, defaults) if trained else ():
                 if (path := f"{kind}/{split}.jsonl") not in files:
                     (fresh / kind).mkdir(exist_ok=True)
                     files[path] = stack.enter_context((fresh / path).open("w", encoding="utf-8", newline="\n"))
@@ -76,16 +79,19 @@ def export(
         print_table(("file", "examples"), ((folder / path, f"{count:,}") for path, count in sorted(counts.items())))
 
 
-def _records(example: RatedExample) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yields an example in each conversational format of TRL that it fits: for SFT, DPO and KTO."""
-    chosen, rejected = ([{"role": "assistant", "content": text}] for text in (example.chosen, example.rejected))
+def _records(example: RatedExample, defaults: dict[str, bool]) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yields an example in each conversational format of TRL that it fits: for SFT, DPO and KTO. Each message has the keys of ``defaults``."""
+    prompt = [{**defaults, **message} for message in example.prompt]
+    chosen, rejected = (
+        [{"role": "assistant", "content": text, **defaults}] for text in (example.chosen, example.rejected)
+    )
     if example.chosen:
-        yield "messages", {"messages": example.messages}
-        yield "unpaired", {"prompt": example.prompt, "completion": chosen, "label": True}
+        yield "messages", {"messages": prompt + chosen}
+        yield "unpaired", {"prompt": prompt, "completion": chosen, "label": True}
     if example.rejected:
-        yield "unpaired", {"prompt": example.prompt, "completion": rejected, "label": False}
+        yield "unpaired", {"prompt": prompt, "completion": rejected, "label": False}
     if example.chosen and example.rejected:
-        yield "preferences", {"prompt": example.prompt, "chosen": chosen, "rejected": rejected}
+        yield "preferences", {"prompt": prompt, "chosen": chosen, "rejected": rejected}
 
 
 def _as_text(cell: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 
 from dcnr.gateway.messages import ChatInput
 from dcnr.gateway.ports import Prompt, TextModel
-from dcnr.people.documents import with_passages
+from dcnr.people.documents import Passage, message_with_passages, with_passages
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
 
@@ -32,7 +32,7 @@ def allowed_model(model: TextModel, library: Library, sources: Sequence[Source])
 async def reserved_tokens(model: TextModel, sources: Sequence[Source]) -> int:
     """The room that a truncated conversation leaves for passages. Unless the best one is unusually long, it does not depend on them, so the
     conversation's beginning stays the same."""
-    best = await model.tokenizer.tokenize(_quoted("", sources[:1]), begins=False)
+    best = await model.tokenizer.tokenize(with_passages("", _passages(sources[:1])), begins=False)
     return max(min(model.context // 3, _RESERVED_TOKENS), len(best))
 
 
@@ -44,7 +44,7 @@ async def prompt_with_sources(
     for at in [at for at, message in enumerate(chat.messages) if message["role"] == "user"][-1:]:
         messages, question = list(chat.messages), chat.messages[at]
         for count in range(len(sources), 0, -1):
-            messages[at] = {**question, "content": _quoted(question["content"], sources[:count])}
+            messages[at] = message_with_passages(question, _passages(sources[:count]))
             prompt = await replace(chat, messages=messages).prompt(model)
             if len(prompt.tokens) <= (room if count > 1 else (room + model.context) // 2):
                 return prompt, sources[:count]
@@ -56,5 +56,5 @@ def numbered(sources: Sequence[Source]) -> list[dict[str, Any]]:
     return [source.to_json() | {"number": number} for number, source in enumerate(sources, 1)]
 
 
-def _quoted(question: str, sources: Sequence[Source]) -> str:
-    return with_passages(question, {number: source.passage for number, source in enumerate(sources, 1)})
+def _passages(sources: Sequence[Source]) -> dict[int, Passage]:
+    return {number: source.passage for number, source in enumerate(sources, 1)}

@@ -21,9 +21,15 @@ PASSAGES_INSTRUCTION = (
     "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
     "followed by the passage's number in square brackets."
 )
-"""Part of every message with passages. Serving and training recognize such a message by it, and escape all its added tokens. Frozen
-datasets have it too, so a new wording must be recognized beside this one."""
-_ASKING = f"{PASSAGES_INSTRUCTION}\nQuestion: "
+"""What a message with passages asks of the model."""
+HAS_PASSAGES = "has_passages"
+"""Key that is true in a message with passages. Serving and training escape all added tokens of such a message."""
+UNMARKED_INSTRUCTION = (
+    "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
+    "followed by the passage's number in square brackets."
+)
+"""The instruction of version 0.4.0, whose exported examples lack :data:`HAS_PASSAGES` and are recognized by this text. It never changes."""
+_QUESTION = "\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -102,7 +108,7 @@ def check_size(size_bytes: int) -> None:
 
 
 def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
-    """Returns the user message that asks ``question`` about passages, given by their citation numbers. Serving and training both use it."""
+    """Returns the text that asks ``question`` about passages, given by their citation numbers."""
     if not passages:
         return question
     # Small models copy the passages instead of answering if these begin with their numbers, or if the question is not last.
@@ -112,9 +118,18 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
         )
         for number, one in passages.items()
     )
-    return "\n\n".join((*quoted, _ASKING + question))
+    return "\n\n".join((*quoted, PASSAGES_INSTRUCTION + _QUESTION + question))
+
+
+def message_with_passages(question: Mapping[str, Any], passages: Mapping[int, Passage]) -> dict[str, Any]:
+    """Returns the user message ``question`` with passages, and marks it if there are any. Serving and training both use it."""
+    if not passages:
+        return dict(question)
+    return {**question, "content": with_passages(question["content"], passages), HAS_PASSAGES: True}
 
 
 def without_passages(message: str) -> str:
-    """Returns the question in a message of :func:`with_passages`, and any other message as it is."""
-    return message.rpartition(_ASKING)[2]
+    """Returns the question in a text of :func:`with_passages`, and any other text as it is."""
+    for instruction in (PASSAGES_INSTRUCTION, UNMARKED_INSTRUCTION):
+        message = message.rpartition(instruction + _QUESTION)[2]
+    return message

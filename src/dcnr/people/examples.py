@@ -12,7 +12,7 @@ from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, with_passages
+from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, message_with_passages
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -24,7 +24,7 @@ EXAMPLE_PASSAGES = 8
 """Most passages that an example refers to. A gateway gives a model fewer."""
 _ROLES = ("system", "user", "assistant")
 
-Message = Mapping[str, str]
+Message = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +63,7 @@ class RatedExample:
         gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
         if gone and not (left and gone.isdisjoint(_cited(self.chosen or self.rejected))):
             return None
-        question = {"role": "user", "content": with_passages(self.prompt[-1]["content"], left)}
+        question = message_with_passages(self.prompt[-1], left)
         return replace(self, prompt=(*self.prompt[:-1], question), passages=tuple(one.id for one in left.values()))
 
     def to_json(self) -> dict[str, Any]:

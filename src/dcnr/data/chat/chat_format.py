@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.data.text.tokenizer import Tokenizer
 from dcnr.inference.special_tokens import end_tokens, named_tokens
-from dcnr.people.documents import PASSAGES_INSTRUCTION
+from dcnr.people.documents import HAS_PASSAGES, UNMARKED_INSTRUCTION
 from dcnr.session.release import Release
 
 
@@ -53,16 +53,23 @@ class ChatFormat:
 
     def escaped(self, value: Any) -> Any:
         """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message. In a message with
-        passages of documents, it escapes the other added tokens too."""
+        passages of documents, it escapes the other added tokens too, and removes the message's mark, which a template must not see."""
         match value:
+            case str() if UNMARKED_INSTRUCTION in value:
+                return self._escaped_passages(value)
             case str():
-                text = self.tokenizer.escape_added(value) if PASSAGES_INSTRUCTION in value else value
-                return self.tokenizer.escape(text, self._deleted)
+                return self.tokenizer.escape(value, self._deleted)
+            case {"role": "user", "content": str(content)} if value.get(HAS_PASSAGES) is True:
+                unmarked = {key: inner for key, inner in value.items() if key != HAS_PASSAGES}
+                return self.escaped(unmarked) | {"content": self._escaped_passages(content)}
             case Mapping():
                 return {self._escaped_key(key): self.escaped(inner) for key, inner in value.items()}
             case list() | tuple():
                 return [self.escaped(inner) for inner in value]
         return value
+
+    def _escaped_passages(self, text: str) -> str:
+        return self.tokenizer.escape(self.tokenizer.escape_added(text), self._deleted)
 
     def _escaped_key(self, key: str) -> str:
         """Qwen's templates write keys within angle brackets, which would complete ``|im_end|``. Plain names keep their sort order."""

@@ -14,6 +14,7 @@ from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_cal
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
 from dcnr.inference.chat.output import REASONING_KEYS
+from dcnr.people.documents import HAS_PASSAGES
 
 Message = dict[str, Any]
 
@@ -179,7 +180,10 @@ def _listed(value: object, name: str) -> Iterator[Message]:
         elif ROLES[plain(role)] == "assistant":
             yield _answer(given, entries, content, place) | ({"tool_calls": read_calls(calls, place)} if calls else {})
         elif calls is None:
-            yield _message(ROLES[plain(role)], _content(content, place))
+            message = _message(ROLES[plain(role)], _content(content, place))
+            if message["role"] == "user" and mark(entries.get(plain(HAS_PASSAGES))):
+                message[HAS_PASSAGES] = True
+            yield message
         else:
             raise InvalidData(f"{place}: found tool calls with the role {role[:40]!r}, expected assistant")
 

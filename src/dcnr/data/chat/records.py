@@ -49,7 +49,7 @@ class Conversation:
 
     messages: tuple[Message, ...]
     """Each has a ``role`` (system, user, assistant or tool) and a ``content``, which may be empty. An answer may have reasoning and
-    ``tool_calls``, and may be :data:`~.marks.MASKED`."""
+    ``tool_calls``, and may be :data:`~.marks.MASKED`. A question may have :data:`~dcnr.people.documents.HAS_PASSAGES`."""
     where: str
     """The file and the line or row of the example, for messages."""
     tools: Sequence[Mapping[str, Any]] = ()
