@@ -1,4 +1,4 @@
-"""What programs, stores and peers of the released commits ``d1bf0d3``, ``da49331``, ``20ec03c`` and ``ad64d92`` rely on, as they wrote it.
+"""What programs, stores and peers of the released commits rely on, as they wrote it.
 
 Of ``d1bf0d3``, the first release:
 
@@ -8,20 +8,26 @@ Of ``d1bf0d3``, the first release:
 
 Of ``20ec03c``, version 0.2.0:
 
-- ``surface-node-types.txt``: the names that ``docs/guides/custom-node-types.md`` imports.
 - ``routes.json``: the form of its gateway's responses (:mod:`.routes`).
 - ``store-20ec03c.tar.gz`` and ``.json``: a store with a finished session, its promoted release, and a suspended data-parallel session
   with a delay that began with that release.
 
-Of ``ad64d92``, version 0.3.0, which offers everything that the earlier ones did:
+Of ``ad64d92``, version 0.3.0:
 
-- ``surface.txt``: its public names.
 - ``routes-ad64d92.json``: the form of its gateway's responses, and the metrics of its orchestrators and PNodes.
 - ``store-ad64d92.tar.gz`` and ``.json``: a store with a finished and a suspended LoRA session, adapter releases, two people, three
   submissions and an open vote. ``person.json``: the link of a third person, and the next entry of the store's directory, which adds her.
 - ``volunteer.json``: the files with a volunteer's settings and totals, and with the definition of her service.
 
-``source*.tar.xz`` are the packages of all four, to run their processes. Nothing is ever removed from these files.
+Of ``4a2353c1``, version 0.4.0, which offers everything that the earlier ones did:
+
+- ``surface.txt``: its public names. ``surface-node-types.txt``: the names that ``docs/guides/custom-node-types.md`` imports, or once did.
+- ``routes-4a2353c1.json``: the form of its gateway's responses, also about documents, and the metrics of its orchestrators and PNodes.
+- ``store-4a2353c1.tar.gz`` and ``.json``: a store with a Qwen3.5 in Q4_K_M, a finished and a suspended LoRA session in the numeric class
+  of every CPU, an adapter release, two documents and a removed one.
+- ``proto/baseline.binpb``, in the root: its messages and services.
+
+``source*.tar.xz`` are the packages of these and of ``da49331``, to run their processes. Nothing is ever removed from these files.
 """
 
 from __future__ import annotations
@@ -46,6 +52,7 @@ SOURCES = {
     "da49331": FOLDER / "source-da49331.tar.xz",
     "20ec03c": FOLDER / "source-20ec03c.tar.xz",
     "ad64d92": FOLDER / "source-ad64d92.tar.xz",
+    "4a2353c1": FOLDER / "source-4a2353c1.tar.xz",
 }
 WEIGHTS: dict[str, str] = json.loads((FOLDER / "store-format-1.json").read_text())
 """By session; the finished one first."""
@@ -89,8 +96,9 @@ def _messages() -> Iterator[tuple[str, bytes]]:
         yield name, bytes.fromhex(message)
 
 
-def records() -> dict[str, bytes]:
-    """The store's session records, by session."""
-    with tarfile.open(STORE) as archive:
-        found = {session: archive.extractfile(f"./sessions/{session}/record.json") for session in WEIGHTS}
+def records(store: str = "store-format-1") -> dict[str, bytes]:
+    """The session records of a store, by session."""
+    sessions = json.loads((FOLDER / f"{store}.json").read_text())
+    with tarfile.open(FOLDER / f"{store}.tar.gz") as archive:
+        found = {session: archive.extractfile(f"./sessions/{session}/record.json") for session in sessions}
         return {session: file.read() for session, file in found.items() if file is not None}

@@ -40,9 +40,40 @@ def forms(address: str, release: str) -> dict[str, list[str]]:
     return {name: form(f"http://{address}{paths[name]}", body) for name, body in REQUESTS.items()}
 
 
-def form(url: str, body: dict[str, Any] | None = None) -> list[str]:
+def document_forms(address: str, key: str, question: str) -> dict[str, list[str]]:
+    """The :func:`form` of the responses about documents, to a person who asks a question that finds a passage."""
+    with urllib.request.urlopen(_request(f"http://{address}/api/v1/search", {"query": question}, key)) as response:
+        source = json.load(response)["sources"][0]
+    messages = [{"role": "user", "content": question}]
+    chat = _SHORT | {"messages": messages, "search_documents": True}
+    responses = _RESPONSE | {"model": "current+documents", "input": question}
+    requests = {
+        "list documents": ("/api/v1/documents", None),
+        "read a document": (f"/api/v1/documents/text?id={source['document']}", None),
+        "upload a document": ("/api/v1/documents/upload?name=pool.txt", b"The pool opens at seven in the morning."),
+        "search by query": ("/api/v1/search", {"query": question, "limit": 1}),
+        "search by messages": ("/api/v1/search", {"messages": messages}),
+        "read passages": (f"/api/v1/passages?ids={source['id']}", None),
+        "chat with documents": ("/v1/chat/completions", chat),
+        "chat with documents, streamed": ("/v1/chat/completions", chat | _STREAM),
+        "response with documents": ("/v1/responses", responses),
+        "response with documents, streamed": ("/v1/responses", responses | {"stream": True}),
+    }
+    return {name: form(f"http://{address}{path}", body, key) for name, (path, body) in requests.items()}
+
+
+def _request(url: str, body: dict[str, Any] | bytes | None, key: str) -> urllib.request.Request:
+    headers = {"Authorization": f"Bearer {key}"} if key else {}
+    if isinstance(body, bytes):
+        return urllib.request.Request(url, body, headers | {"Content-Type": "application/octet-stream"})
+    if body is not None and "/api/" in url:  # The OpenAI routes take JSON under any media type.
+        headers["Content-Type"] = "application/json"
+    return urllib.request.Request(url, None if body is None else json.dumps(body).encode(), headers)
+
+
+def form(url: str, body: dict[str, Any] | bytes | None = None, key: str = "") -> list[str]:
     """The media type of a response, and its JSON keys with their types, or its metrics with their types and labels."""
-    with urllib.request.urlopen(url, None if body is None else json.dumps(body).encode()) as response:
+    with urllib.request.urlopen(_request(url, body, key)) as response:
         media, text = response.headers.get_content_type(), response.read().decode()
     if media == "text/plain":
         parts = re.findall(r"^# TYPE (.*)", text, re.MULTILINE)

@@ -28,6 +28,13 @@ def test_a_record_is_written_as_it_was_read(session: str) -> None:
     assert (record.catalogue, record.node_types, record.recipe.needs()) == (CATALOGUE, (), ())
 
 
+@pytest.mark.parametrize("store", ["store-20ec03c", "store-ad64d92", "store-4a2353c1"])
+def test_a_record_of_a_later_release_is_written_as_it_was_read(store: str) -> None:
+    for session, data in records(store).items():
+        record = Record.from_bytes(data)
+        assert (record.id, record.to_bytes()) == (session, data)
+
+
 def test_a_request_asks_for_the_arithmetic_that_it_asked_for() -> None:
     for request in requests():
         recipe = Recipe.from_bytes(request.recipe)

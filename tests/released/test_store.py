@@ -28,6 +28,10 @@ from tests.released import FOLDER, STORE, WEIGHTS, requests, routes, unpack
 REQUEST_TO_0_3 = {"model": "current", "prompt": "<|im_start|>user\n7+1", "max_tokens": 12, "temperature": 0}
 ANSWER_OF_0_3 = "It 2.", "c0fa9a384c54-f4a903751bc3"
 """The text and the fingerprint. The int8 kernels give the same bits on every CPU."""
+SAMPLE_OF_0_4 = "8c62ef04213a-034f95129fbc", [13, 430, 400, 183, 40, 83, 176, 130]
+"""The fingerprint of the release ``sums``, and the tokens that :func:`sample` gets from it."""
+NEXT_LOSS_OF_0_4 = 8.99694197707706
+"""The loss with which version 0.4 continues its own suspended session, on every CPU."""
 
 
 def digest(state: Mapping[str, np.ndarray]) -> str:
@@ -43,6 +47,12 @@ async def ask(address: str, message: m.Message) -> m.SessionCreated:
         answer: m.SessionCreated = await client.call(message)
     assert isinstance(answer, m.SessionCreated), answer
     return answer
+
+
+async def sample(address: str, release: str) -> tuple[str, list[int]]:
+    async with dcnr.AsyncClient(address) as net, net.answers(release) as answers:
+        chunks = [chunk async for chunk in answers.stream([5, 6, 7], max_tokens=8, seed=3)]
+    return chunks[-1].fingerprint, [token for chunk in chunks for token in chunk.tokens]
 
 
 @pytest.mark.trial
@@ -140,3 +150,39 @@ def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metr
         found |= {role: routes.form(f"http://{address}/metrics") for role, address in metrics.items()}
         run.stop()
     assert routes.gone(FOLDER / "routes-ad64d92.json", found) == {}
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(200)
+def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_documents_routes_and_metrics(tmp_path: Path) -> None:
+    unpack(FOLDER / "store-4a2353c1.tar.gz", tmp_path / "store")
+    weights = json.loads((FOLDER / "store-4a2353c1.json").read_text())
+    metrics = {"orchestrator": free_address(), "pnode": free_address()}
+    local = LocalNetwork(
+        tmp_path / "home",
+        1,
+        store=str(tmp_path / "store"),
+        mirror=str(tmp_path / "mirror"),
+        gateway=("--listen", "127.0.0.1:0"),
+        metrics=[("--metrics", address) for address in metrics.values()],
+    )
+    with local, dcnr.connect(local.address) as client:
+        assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
+        assert asyncio.run(sample(local.address, "sums")) == SAMPLE_OF_0_4
+
+        assert sorted(one.name for one in client.documents()) == ["club/boathouse.md", "club/fees.txt"]
+        passages = CliRunner().invoke(app, ["documents", "search", "students pay", "--network", local.address]).stdout
+        assert "17 euros" in passages
+        assert "guilders" not in passages, "that document was removed"
+
+        gateway, key = local.gateways[0].address, client.add_person("Ada").key
+        found = routes.forms(gateway, "sums") | routes.document_forms(gateway, key, "students pay")
+
+        _, suspended = weights
+        run = client.session(suspended)
+        run.resume()
+        done = next(event for event in run.events(7) if isinstance(event, dcnr.StepDone))
+        assert (done.step, done.loss) == (8, NEXT_LOSS_OF_0_4)
+        found |= {role: routes.form(f"http://{address}/metrics") for role, address in metrics.items()}
+        run.stop()
+    assert routes.gone(FOLDER / "routes-4a2353c1.json", found) == {}

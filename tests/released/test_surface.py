@@ -26,13 +26,17 @@ from dcnr.inference.outputs import TokenChunk
 from tests.released import FOLDER, SOURCES, SURFACE, python_path
 from tests.sources import SRC
 
+OF_A_NODE_TYPE = (
+    "Call Example Library NodeType ParameterSpec Settings TensorSpec Tensors Weights dimension expect_dim infer_dim integer "
+    "per_element vector"
+)
 NODE_TYPES = {
     "dcnr.adapters.torch.library": "LIBRARY",
+    "dcnr.compute.library": "LIBRARY",
     "dcnr.ids": "VNodeId",
-    "dcnr.network.node_type": (
-        "Call Example Library NodeType ParameterSpec Settings TensorSpec Tensors Weights dimension expect_dim infer_dim integer "
-        "per_element vector"
-    ),
+    "dcnr.model.node_type": f"{OF_A_NODE_TYPE} along_last",
+    "dcnr.model.types": "normalise_config",
+    "dcnr.network.node_type": OF_A_NODE_TYPE,
     "dcnr.network.types": "normalise_config",
 }
 STARTED = (
@@ -41,12 +45,16 @@ STARTED = (
     "dcnr.cli.processes.evidence_child",
     "dcnr.cli.processes.fork_server",
     "dcnr.cli.processes.verify_child",
+    "dcnr.data.documents.extraction",
     "dcnr.gateway.chat.rendering",
     "dcnr.inference.chat.rendering",
     "dcnr.inference.constraints.compilation",
     "dcnr.roles.contributing",
     "dcnr.roles.gpu",
+    "dcnr.roles.kernel_process",
     "dcnr.roles.serving",
+    "dcnr.verification.evidence_child",
+    "dcnr.verification.session_child",
 )
 """Modules that the processes of released versions start with ``python -m``."""
 
@@ -107,7 +115,7 @@ def of_node_types() -> Iterator[str]:
 
 def test_no_released_public_name_is_gone() -> None:
     released = set(SURFACE.read_text().splitlines())
-    assert len(released) == 1544
+    assert len(released) == 1714
     assert not released - {*library(), *commands(typer.main.get_command(app), "dcnr")}
 
 
@@ -162,7 +170,7 @@ def test_a_former_module_name_runs_as_a_program() -> None:
     assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)
 
 
-@pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
+@pytest.mark.parametrize("release", ["20ec03c", "ad64d92", "4a2353c1"])
 def test_limits_can_be_read_and_set_by_their_released_names(release) -> None:
     """``AsyncClient`` takes them as an argument."""
     with tarfile.open(SOURCES[release]) as archive:
