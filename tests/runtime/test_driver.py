@@ -198,6 +198,8 @@ class FakeTransfer:
     async def get_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
+        if peer == "away":
+            raise Unreachable("it does not answer")
         if sha256 not in self.objects:
             raise CorruptObject("its hash is wrong")
         return self.objects[sha256]
@@ -523,6 +525,10 @@ def test_a_tensor_that_was_retained_is_read_from_here_or_from_another_pnode(tmp_
         missing = await world.ends_in(fetch("", replace(tensor, digest="cd" * 32)), *ended)
         assert isinstance(missing, TransferFailed)
         assert "is not stored here" in missing.reason
+        for peer, unreachable in (("p", False), ("away", True)):
+            failed = await world.ends_in(fetch(peer, tensor), *ended)
+            assert isinstance(failed, TransferFailed)
+            assert failed.unreachable == unreachable
         world.transfer.objects["cd" * 32] = np.ones(4, dtype=np.float32).tobytes()
         got = await world.ends_in(fetch("p", replace(tensor, digest="cd" * 32)), *ended)
         assert isinstance(got, Fetched)

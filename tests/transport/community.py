@@ -49,9 +49,12 @@ class Member(Peer):
         environment: Mapping[str, str] | None = None,
         commands: str = "",
         answers: Any = None,
+        listen: str = "127.0.0.1:0",
+        snapshots: Any = None,
     ) -> None:
         super().__init__("x", relay=relay)
         self._options = {"commands": commands, "answers": answers}
+        self._listen, self._snapshots = listen, snapshots
         self.key = key
         self.id = peer_of(key.key)
         self.hub.descriptor = self.hub.descriptor.__class__(
@@ -79,7 +82,9 @@ class Member(Peer):
         self.hub.dial_back = DialBack(self.id, self.security, self.hub.limits)
 
     async def __aenter__(self) -> Member:
-        self.server = await serve("127.0.0.1:0", self.hub, *self.services(), relay=self._relay, **self._options)
+        self.server = await serve(
+            self._listen, self.hub, *self.services(), self._snapshots, relay=self._relay, **self._options
+        )
         assert self.security.certificate is not None
         record = PeerRecord(
             peer=self.id,

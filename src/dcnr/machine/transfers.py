@@ -218,6 +218,8 @@ class TransferFailed(Event):
 
     id: int
     reason: str
+    unreachable: bool = False
+    """Whether the peer could not be reached or did not admit this process. The cause may be at either end, or between them."""
 
 
 TransferEvent = Downloaded | Fetched | Kept | Uploaded | TransferFailed

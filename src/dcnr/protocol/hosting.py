@@ -124,8 +124,9 @@ class TaskFailed(Message):
     """Reports that a VNode could not compute or read its inputs. If the VNode is unknown, ``vnode`` is the segment's first.
 
     ``cause`` is ``compute``, ``member`` (a group machine is lost), ``hang`` (the worker process hung), ``data`` (examples could not be
-    read), ``state`` (a state object is unreadable or damaged), ``inputs`` (an auditor did not get its tensors), ``ticket`` (a receiver in a
-    read-only placement has dropped its ticket) or ``divergence`` (same frame key, other digest; ``reason`` names both senders).
+    read), ``state`` (a state object is unreadable or damaged), ``inputs`` (the audited PNode did not give an auditor its tensors),
+    ``unreachable`` (an auditor could not connect to it), ``ticket`` (a receiver in a read-only placement has dropped its ticket) or
+    ``divergence`` (same frame key, other digest; ``reason`` names both senders).
     """
 
     session: SessionId

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from dcnr.config import Limits
-from dcnr.errors import CorruptObject, DCNRError, NotFound
+from dcnr.errors import CorruptObject, DCNRError, NotFound, Refused, Unreachable
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import (
     Delete,
@@ -96,7 +96,9 @@ class Transfers:
         try:
             event = await self._outcome(effect)
         except (DCNRError, OSError) as error:
-            event = TransferFailed(id=effect.id, reason=str(error))
+            event = TransferFailed(
+                id=effect.id, reason=str(error), unreachable=isinstance(error, Unreachable | Refused)
+            )
         self.stoppable.pop(effect.id, None)
         self._post(event)
 
@@ -250,6 +252,8 @@ class Transfers:
         except (DCNRError, OSError, ValueError) as error:
             for tensor in retained:
                 self._table.release(tensor.handle)
+            if isinstance(error, DCNRError):
+                raise
             raise NotFound(str(error)) from error
         return tuple(retained)
 

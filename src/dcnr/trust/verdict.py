@@ -21,7 +21,7 @@ CONSISTENT = "consistent"
 """Verdict when an auditor of another numeric class found only rounding differences. It does not count as a passed audit."""
 
 TRAFFIC, BEHIND, BUSY, NOBODY = "traffic", "behind", "busy", "nobody"
-UNTRUSTED, UNDECIDED, GONE = "untrusted", "undecided", "gone"
+UNTRUSTED, UNDECIDED, GONE, UNREACHABLE = "untrusted", "undecided", "gone", "unreachable"
 OBSTACLES: Mapping[str, str] = {
     TRAFFIC: "a PNode had received more than it keeps for auditors",
     BEHIND: "the audits of earlier steps took too long",
@@ -30,6 +30,7 @@ OBSTACLES: Mapping[str, str] = {
     UNTRUSTED: "another PNode got a different result, but no trusted PNode could confirm it, so nobody was accused "
     "(an operator of the community certifies one with `dcnr trust issue`)",
     UNDECIDED: "auditors were lost or too slow, did not get the data, or disagreed with each other",
+    UNREACHABLE: "auditors could not connect to the PNode that had computed them",
     GONE: "the states from before them were lost, so nobody could compute them again",
 }
 """Reasons why steps were not audited although they had been drawn, with their descriptions for users."""
@@ -45,6 +46,8 @@ class AuditorOutcome:
     reason: str = ""
     withheld: bool = False
     """Whether the audited PNode failed to hand over the tensors that it had received."""
+    unreachable: bool = False
+    """Whether the auditor could not connect to the audited PNode. The fault may be its own, so this never counts as ``withheld``."""
     gone: bool = False
     """Whether no peer could supply the states from before the first audited step."""
     late: bool = False
@@ -55,6 +58,11 @@ class AuditorOutcome:
     """Size in bytes of each input object that the auditor has stored, by hash."""
     deviations: tuple[Deviation, ...] = ()
     """Distance of each tensor of the audited PNode from the auditor's own, in tolerances. Only set across numeric classes."""
+
+    @property
+    def lacks_inputs(self) -> bool:
+        """Whether the auditor did not get the audited PNode's tensors in time, whoever is at fault."""
+        return self.withheld or self.late or self.unreachable
 
 
 def verdict(
@@ -99,8 +107,14 @@ def contradicts(
 
 
 def is_withheld(outcomes: Sequence[AuditorOutcome]) -> bool:
-    """Whether two auditors did not get what the audited PNode had received, or not in time."""
+    """Whether the audited PNode has refused two auditors the tensors that it had received, or has not supplied them in time."""
     return sum(outcome.withheld or outcome.late for outcome in outcomes) >= 2
+
+
+def is_not_shown(outcomes: Sequence[AuditorOutcome]) -> bool:
+    """Whether two auditors did not get the audited PNode's tensors, whoever is at fault. Such steps are computed again, so that a liar
+    gains nothing by refusing connections."""
+    return sum(outcome.lacks_inputs for outcome in outcomes) >= 2
 
 
 def _differs(claimed: Sequence[StepReceipt], outcome: AuditorOutcome) -> bool:

@@ -360,15 +360,17 @@ class DataService:
                     world.on(process, partial(report, outcome), life)
                     return
                 if once or world.now_us + _TRY_AGAIN_US > give_up_us:
-                    world.on(process, partial(report, outcome.reason), life)
+                    world.on(process, partial(report, outcome.reason, unreachable=True), life)
                     return
                 await self._pause(_TRY_AGAIN_US)
 
-        def report(outcome: Any) -> None:
+        def report(outcome: Any, *, unreachable: bool = False) -> None:
             if active():
                 self._uploads.discard(call)
-                failed = isinstance(outcome, str)
-                world.deliver(process, e.TransferFailed(id=effect.id, reason=outcome) if failed else end(outcome))
+                if isinstance(outcome, str):
+                    world.deliver(process, e.TransferFailed(id=effect.id, reason=outcome, unreachable=unreachable))
+                else:
+                    world.deliver(process, end(outcome))
 
         self._flows.start(work())
 

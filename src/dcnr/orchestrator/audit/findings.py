@@ -143,11 +143,14 @@ class AuditFindings:
             evidence=interval.evidence.get(peer, Sha256("")),
         )
 
-    def not_shown(self, interval: Interval, peer: PeerId) -> WrongResult:
-        """Returns the rollback for a PNode that cannot give auditors its inputs. If its work counted, it could dodge audits by restarting."""
+    def not_shown(self, interval: Interval, peer: PeerId, *, unreachable: bool = False) -> WrongResult:
+        """Returns the rollback for a PNode whose inputs auditors did not get. If its work counted, it could dodge audits by restarting, or
+        by being ``unreachable`` for them."""
         interval.not_shown.add(peer)
         first = interval.first
         reason = f"PNode {peer[:12]} cannot show how it has computed step {first}"
+        if unreachable:
+            reason = f"auditors could not connect to PNode {peer[:12]} to check its work from step {first} on"
         self.doubt(peer, interval.instance)
         self._auditors.suspect(peer)
         return WrongResult(instance=interval.instance, step=first, base=interval.base, reason=reason)

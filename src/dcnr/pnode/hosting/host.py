@@ -16,6 +16,7 @@ from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.packed_files import packed_base
+from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
 from dcnr.session.memory import hosted_bytes
@@ -172,6 +173,8 @@ class Host(Assignment):
                 part.kept(event.id, event.sha256, event.size_bytes)
             case Uploaded():
                 part.uploaded(event.id)
+            case TransferFailed() if isinstance(part, InputFetcher):
+                part.transfer_failed(event.id, event.reason, unreachable=event.unreachable)
             case TransferFailed():
                 part.transfer_failed(event.id, event.reason)
             case _:

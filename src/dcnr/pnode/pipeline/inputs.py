@@ -125,10 +125,10 @@ class InputFetcher:
         for kept, tensor in zip(fed.tensors, tensors, strict=True):
             self._scheduler.arrived(kept.edge, kept.direction, fed.step, fed.microbatch, tensor)
 
-    def transfer_failed(self, id: int, reason: str) -> None:
+    def transfer_failed(self, id: int, reason: str, *, unreachable: bool = False) -> None:
         host = self._host
         if (fed := self._fed.pop(id, None)) is not None:
-            host.fail(VNodeId(""), fed.step, fed.microbatch, "inputs", reason)
+            host.fail(VNodeId(""), fed.step, fed.microbatch, "unreachable" if unreachable else "inputs", reason)
             return
         key = self._rows.pop(id)
         self._unread.add(key)

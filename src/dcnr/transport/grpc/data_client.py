@@ -45,7 +45,8 @@ class DataClient:
 
     Calls are retried with backoff after temporary errors (including :class:`Unreachable` from ``resolve``), until ``transfer_timeout_s``
     has passed without progress. Then the last error is raised. Another PNode, whose address is given, is only retried after progress, for
-    ``begun_kept_s``. Such a transfer resumes where it was if the caller repeats it within ``interrupted_kept_s``.
+    ``begun_kept_s``. Such a transfer resumes where it was if the caller repeats it within ``interrupted_kept_s``. A server that has another
+    certificate than before, as after a reinstallation, is identified again at once.
     """
 
     def __init__(
@@ -461,7 +462,7 @@ class DataClient:
         limits, loop = self._limits, asyncio.get_running_loop()
         patience_s = limits.begun_kept_s if address else limits.transfer_timeout_s
         end = loop.time() + (0.0 if address else patience_s)
-        pause_s = limits.redial_first_s
+        pause_s, identified_again = limits.redial_first_s, False
         if address:
             self._pnodes.add(address)
         while True:
@@ -470,10 +471,9 @@ class DataClient:
             try:
                 return await attempt(address or self._address(peer), left_s)
             except again as error:
-                if transport.is_other_certificate(error):
-                    for each in (address or self._address(peer)).split(","):
-                        self._opener.forget(each)
-                    self._channels.pop(address or self._address(peer), None)
+                if transport.is_other_certificate(error) and not identified_again:
+                    identified_again = True
+                    continue
                 if progress is not None and progress.at is not None:
                     end = max(end, progress.at + patience_s)
                     if progress.at > begun_at:
@@ -531,8 +531,12 @@ class DataClient:
         used.calls += 1
         try:
             yield used
-        except Unreachable:
-            if "," in address:  # Another of its addresses may work.
+        except Unreachable as error:
+            replaced = transport.is_other_certificate(error)
+            if replaced and self._channels.get(address) is used:  # Otherwise another call has pinned the new one.
+                for each in address.split(","):
+                    self._opener.forget(each)
+            if replaced or "," in address:  # Another of its addresses may work.
                 self._give_up(address, used)
             raise
         finally:

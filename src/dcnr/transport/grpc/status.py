@@ -21,6 +21,9 @@ _REASON_BYTES = 60_000
 _DETAILS_CHARACTERS = 500
 """Longest gRPC status message, for clients that do not read the metadata. Both must fit into their default limit of 8 KiB."""
 
+OTHER_CERTIFICATE = "CERTIFICATE_VERIFY_FAILED"
+"""The TLS library's code for a server whose certificate is not the pinned one. What follows it differs between versions of gRPC."""
+
 _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
     (errors.NotFound, grpc.StatusCode.NOT_FOUND),
     (errors.AlreadyExists, grpc.StatusCode.ALREADY_EXISTS),
@@ -86,8 +89,13 @@ def guarded(
 
 
 def _last_reason(details: str) -> str:
-    """Shorten gRPC's "failed to connect to all addresses; last error: UNKNOWN: ipv4:...: Connection refused" to its last part."""
-    return details.rpartition(": ")[2] if details.startswith("failed to connect to all addresses") else details
+    """Shorten gRPC's "failed to connect to all addresses; last error: UNKNOWN: ipv4:...: Connection refused" to the part with the cause."""
+    if OTHER_CERTIFICATE in details:
+        return f"the server has another certificate than before: {OTHER_CERTIFICATE}"
+    if not details.startswith("failed to connect to all addresses"):
+        return details
+    # After a failed TLS handshake, gRPC appends the result of the certificate check, which may be "OK".
+    return details.removesuffix(": OK").rpartition(": ")[2]
 
 
 def with_privacy_advice(reason: str) -> str:

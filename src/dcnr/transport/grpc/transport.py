@@ -113,7 +113,7 @@ class PlainChannels:
 
 def is_other_certificate(error: DCNRError) -> bool:
     """Whether a call failed because another program answers at the address than the one whose certificate is known."""
-    return "CERTIFICATE_VERIFY_FAILED" in str(error)
+    return status.OTHER_CERTIFICATE in str(error)
 
 
 async def refuses(addresses: tuple[str, ...], hostname: str, timeout_s: float = LIMITS.dial_timeout_s) -> bool:

@@ -296,7 +296,10 @@ class Tunnels:
                 raise Unreachable(f"relay {relay} has ended the connection")
             return stream
         except BROKEN as error:
-            raise _translated(relay, error) from error
+            failure = _translated(relay, error)
+            if transport.is_other_certificate(failure):
+                self._channels_to(relay).forget(relay)
+            raise failure from error
         except asyncio.CancelledError:
             if transport.cancelled_from_outside():
                 raise

@@ -21,7 +21,7 @@ from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.receipts import StepReceipt, directed_edges
-from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_withheld, last_receipts
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_not_shown, is_withheld, last_receipts
 
 
 class Audits:
@@ -243,18 +243,18 @@ class Audits:
     def _decided(self, audit: Audit, result: str) -> None:
         interval, outcomes, peer = audit.interval, audit.outcomes, audit.host.peer
         without = [outcome.auditor for outcome in outcomes if outcome.withheld]
-        waited = [outcome.auditor for outcome in outcomes if outcome.withheld or outcome.late]
+        waited = [outcome.auditor for outcome in outcomes if outcome.lacks_inputs]
         if result in (WITHHELD, UNAUDITED) and waited and (repeat := self._findings.paused(interval, peer)):
             self._wrong(interval, repeat)
             result = UNAUDITED
-        elif result in (WITHHELD, UNAUDITED) and is_withheld(outcomes) and self._auditors.may_blame(peer, waited):
-            self._wrong(interval, self._findings.not_shown(interval, peer))
+        elif result in (WITHHELD, UNAUDITED) and is_not_shown(outcomes) and self._auditors.may_blame(peer, waited):
+            self._wrong(interval, self._findings.not_shown(interval, peer, unreachable=not is_withheld(outcomes)))
             if self._effects.nodes.is_lost(peer, audit.host.incarnation):
                 result = UNAUDITED  # It was restarted, which is no fault.
-        elif result == UNAUDITED and (without or is_withheld(outcomes)):
+        elif result == UNAUDITED and (is_not_shown(outcomes) or any(o.withheld or o.unreachable for o in outcomes)):
             # Only one PNode could audit it, or only untrusted ones, so it is unknown who is to blame.
             self._auditors.suspect(peer, *waited)
-            if self._auditors.may_blame(peer, without):
+            if without and self._auditors.may_blame(peer, without):
                 interval.not_shown.add(peer)
         auditors = tuple(outcome.auditor for outcome in outcomes if outcome.claims)
         step = next((step for o in outcomes if (step := first_difference(audit.claims, o.claims))), 0)

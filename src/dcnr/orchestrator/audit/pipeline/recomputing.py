@@ -158,8 +158,12 @@ class Recomputation:
                     ),
                 )
             case m.TaskFailed(cause=cause, reason=reason):
-                withheld, gone = cause == "inputs", cause == "state"
-                self._end(AuditorOutcome(auditor=self.auditor, reason=reason, withheld=withheld, gone=gone))
+                withheld, unreachable, gone = cause == "inputs", cause == "unreachable", cause == "state"
+                self._end(
+                    AuditorOutcome(
+                        auditor=self.auditor, reason=reason, withheld=withheld, unreachable=unreachable, gone=gone
+                    )
+                )
             case m.Receipt(receipt=receipt):
                 self._receipt(receipt)
             case m.Stored(sha256=sha256, size_bytes=size_bytes) if self._storing:

@@ -19,7 +19,18 @@ from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import DirectedEdge, StepReceipt
 from dcnr.trust.tolerance import tolerance
-from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, AuditorOutcome, verdict
+from dcnr.trust.verdict import (
+    BUSY,
+    GONE,
+    NOBODY,
+    OBSTACLES,
+    UNAUDITED,
+    UNDECIDED,
+    UNREACHABLE,
+    UNTRUSTED,
+    AuditorOutcome,
+    verdict,
+)
 
 AUDITORS_MOST = 4
 """Maximum number of auditors per audit. If they all disagree, it ends without a result."""
@@ -71,7 +82,7 @@ class Verdicts:
         while not (result := verdict(audit.claims, outcomes, auditors.is_trusted)):
             disagree = any(outcome.claims for outcome in outcomes)
             # Only trusted PNodes can decide whether a host lies or withholds.
-            decides = disagree or any(outcome.withheld or outcome.late for outcome in outcomes)
+            decides = disagree or any(outcome.lacks_inputs for outcome in outcomes)
             query = self._query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
             if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
                 return self._undecided(audit, query)
@@ -129,8 +140,10 @@ class Verdicts:
             self._context.effects.emit("audit_undecided", self._context.id, data)
         if untrusted:
             audit.obstacle = UNTRUSTED
+        elif any(outcome.gone for outcome in outcomes):
+            audit.obstacle = GONE
         elif outcomes:
-            audit.obstacle = GONE if any(outcome.gone for outcome in outcomes) else UNDECIDED
+            audit.obstacle = UNREACHABLE if all(outcome.unreachable for outcome in outcomes) else UNDECIDED
         else:
             audit.obstacle = BUSY if self._auditors.has(query) else NOBODY
         return UNAUDITED

@@ -1,0 +1,58 @@
+"""A PNode is installed again, and listens at its old address with a new key and certificate. The TLS handshakes are real."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from dcnr.errors import Unreachable
+from dcnr.protocol.messages import Introduce
+from dcnr.runtime.keys import PrivateKey
+from dcnr.transport.grpc import transport
+from dcnr.transport.grpc.codec import to_proto
+from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.generated import services_pb2
+from tests.transport.community import Member
+from tests.transport.test_snapshot_store import DATA, LIMITS, NOBODY, SESSION, SHA256, TOKEN, Guard, resolved
+
+pytestmark = pytest.mark.portable
+
+AUDITOR, OLD, NEW = (PrivateKey(letter * 32) for letter in (b"a", b"b", b"c"))
+
+
+async def test_a_changed_certificate_is_recognized_and_named(tmp_path: Path) -> None:
+    security = Member(tmp_path, AUDITOR).security
+    async with Member(tmp_path, OLD) as old:
+        address = old.address
+        await (await security.open_channel(address, LIMITS.control_bytes)).close()
+    introduce = services_pb2.DESCRIPTOR.services_by_name["Membership"].methods_by_name["Introduce"]
+    async with Member(tmp_path, NEW, listen=address):
+        channel = await security.open_channel(address, LIMITS.control_bytes)
+        with pytest.raises(Unreachable, match="another certificate than before") as raised:
+            await transport.call_once(channel, introduce, to_proto(Introduce()), address, LIMITS.dial_timeout_s)
+    assert transport.is_other_certificate(raised.value)
+
+
+@pytest.mark.parametrize("pooled", [True, False], ids=["pooled connection", "only the pin"])
+@pytest.mark.parametrize("download", [True, False], ids=["download", "upload"])
+async def test_the_first_transfers_with_the_new_pnode_succeed(tmp_path: Path, pooled: bool, download: bool) -> None:
+    security = Member(tmp_path, AUDITOR).security
+    before, after = [await asyncio.to_thread(Guard, tmp_path / name) for name in ("old", "new")]
+    async with (
+        DataClient(resolved, LIMITS, channels=security) as first,
+        DataClient(resolved, LIMITS, channels=security) as second,
+        DataClient(resolved, LIMITS, channels=Member(tmp_path, AUDITOR).security) as unaffected,
+    ):
+        async with Member(tmp_path, OLD, snapshots=before.shelf) as old:
+            address = old.address
+            await first.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+        client = first if pooled else second
+        async with Member(tmp_path, NEW, listen=address, snapshots=after.shelf) as new:
+            if download:
+                await unaffected.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+                downloads = (client.get_object(NOBODY, SESSION, SHA256, TOKEN, address) for _ in range(2))
+                assert await asyncio.gather(*downloads) == [DATA, DATA]
+            else:
+                await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
+                assert await asyncio.to_thread(after.home.peer_snapshot, SESSION, SHA256) == DATA
+            assert security.peer_at(address) == new.id
