@@ -1,13 +1,18 @@
 """The same document in each format, with DOCX and PDF from LibreOffice."""
 
+import os
 import subprocess
+from dataclasses import replace
 
+import pytest
 from markdown_it import MarkdownIt
 
 from dcnr.data.documents.extraction import extract
 from dcnr.people.documents import DocumentText
+from tests.fonts import SANS, SERIF, font_variables
 from tests.llama_cpp import program
 
+FAMILIES = (*SANS, *SERIF)
 TOPICS = ("boats", "oars", "keys", "guests", "trailers", "regattas")
 
 
@@ -26,21 +31,43 @@ def rules():
     return text + "## Лодки\n\nЛодки хранятся в сарае за старой мельницей до самой весны.\n"
 
 
-def test_markdown_html_docx_and_pdf_give_the_same_passages(tmp_path):
-    (tmp_path / "rules.md").write_text(rules())
-    (tmp_path / "rules.html").write_text(f'<!DOCTYPE html><meta charset="utf-8">{MarkdownIt().render(rules())}')
-    for target in ("docx:MS Word 2007 XML", "pdf:writer_pdf_Export"):
-        command = [program("soffice"), f"-env:UserInstallation={(tmp_path / 'profile').as_uri()}", "--headless"]
-        options = ["--infilter=HTML (StarWriter)", "--convert-to", target, "rules.html"]
-        subprocess.run([*command, *options], cwd=tmp_path, check=True, capture_output=True)
-    documents = {
-        file.suffix: DocumentText.from_bytes(extract(file.name, file.read_bytes())[1])
-        for file in tmp_path.glob("rules.*")
-    }
-    passages = {suffix: [(one.title, one.heading, one.text) for one in it.passages] for suffix, it in documents.items()}
-    assert len(passages[".md"]) > 2 * len(TOPICS)
-    for suffix in (".html", ".docx", ".pdf"):
-        assert passages[suffix] == passages[".md"], suffix
-    pages = [one.page for one in documents[".pdf"].passages]
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    """The rules as Markdown, HTML and DOCX, and as a PDF in each font, which breaks lines and pages elsewhere."""
+    folder = tmp_path_factory.mktemp("formats")
+    page = f'<!DOCTYPE html><meta charset="utf-8">{MarkdownIt().render(rules())}'
+    (folder / "rules.md").write_text(rules())
+    (folder / "rules.html").write_text(page)
+    for family in FAMILIES:
+        style = f'<style>p, h1, h2, h3 {{ font-family: "{family}" }}</style>'
+        (folder / f"{family}.html").write_text(page.replace("<h1>", f"{style}<h1>"))
+    command = [program("soffice"), f"-env:UserInstallation={(folder / 'profile').as_uri()}", "--headless"]
+    environment = os.environ | font_variables(folder)
+    for target, names in {"docx:MS Word 2007 XML": ["rules"], "pdf:writer_pdf_Export": FAMILIES}.items():
+        options = ["--infilter=HTML (StarWriter)", "--convert-to", target, *(f"{name}.html" for name in names)]
+        subprocess.run([*command, *options], cwd=folder, env=environment, check=True, capture_output=True)
+    return folder
+
+
+def passages(file):
+    return DocumentText.from_bytes(extract(file.name, file.read_bytes())[1]).passages
+
+
+def without_pages(file):
+    return [replace(one, page=0) for one in passages(file)]
+
+
+def test_markdown_html_and_docx_give_the_same_passages(folder):
+    expected = passages(folder / "rules.md")
+    assert len(expected) > 2 * len(TOPICS)
+    assert passages(folder / "rules.html") == passages(folder / "rules.docx") == expected
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_a_pdf_gives_these_passages_in_every_font(folder, family):
+    file = folder / f"{family}.pdf"
+    assert f"+{family.replace(' ', '')}".encode() in file.read_bytes(), "LibreOffice has taken another font"
+    assert without_pages(file) == without_pages(folder / "rules.md")
+    pages = [one.page for one in passages(file)]
     assert pages == sorted(pages)
     assert pages[0] == 1 < pages[-1]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ctypes
 import math
 import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import pairwise
+from statistics import median
 from typing import NamedTuple
 
 import pypdfium2
@@ -27,7 +29,7 @@ class _Line(NamedTuple):
     text: str
     size: int
     right: float
-    bottom: float
+    baseline: float
     """Height above the page's lower edge, in points like the others."""
 
 
@@ -60,7 +62,7 @@ def read_pdf(data: bytes) -> Extracted:
             depth = 0 if size > body else outline.get(text, 0)
             level = 1 + sum(other > size for other in sizes) + depth if size > body or depth else 0
             blocks.append(Block(text, level, number))
-        if not page or min(one.bottom for one in page) > document.get_page_size(number - 1)[1] / 4:
+        if not page or min(one.baseline for one in page) > document.get_page_size(number - 1)[1] / 4:
             blocks.append(BREAK)
     note = f"{empty} of its {len(pages)} pages have no text" if (empty := pages.count([])) else ""
     return Extracted(blocks, document.get_metadata_value("Title"), note)
@@ -79,14 +81,21 @@ def _lines(page: pypdfium2.PdfPage) -> Iterator[_Line]:
             # The first or last character may be a bullet or a footnote mark, with another size.
             probes = [min(at, text.count_chars() - 1) for at in (line.start(), sum(line.span()) // 2, line.end() - 1)]
             raw.FPDFText_GetMatrix(text, probes[0], matrix)
-            size = sorted(raw.FPDFText_GetFontSize(text, at) for at in probes)[1] * math.hypot(matrix.c, matrix.d)
-            first, last = (text.get_charbox(at, loose=True) for at in probes[::2])
-            yield _Line(line[0], round(size), last[2], min(first[1], last[1]))
+            size = median(raw.FPDFText_GetFontSize(text, at) for at in probes) * math.hypot(matrix.c, matrix.d)
+            right = text.get_charbox(probes[-1], loose=True)[2]
+            yield _Line(line[0], round(size), right, median(_baseline(text, at) for at in probes))
+
+
+def _baseline(text: pypdfium2.PdfTextPage, index: int) -> float:
+    """Returns the height of a character's baseline. The lower edge of its box would depend on the font, and on whether it descends."""
+    x, y = ctypes.c_double(), ctypes.c_double()
+    raw.FPDFText_GetCharOrigin(text, index, x, y)
+    return y.value
 
 
 def _paragraphs(lines: list[_Line]) -> Iterator[tuple[str, int]]:
     """Yields text and font size of a page's paragraphs. One ends where the size changes, a gap follows, or the next word would have fit."""
-    gaps = [(one.bottom - following.bottom) / (one.size or 1) for one, following in pairwise(lines)]
+    gaps = [(one.baseline - following.baseline) / (one.size or 1) for one, following in pairwise(lines)]
     usual, start = min((gap for gap in gaps if gap > 0.9), default=0), 0
     for index, line in enumerate(lines):
         if index < len(gaps) and (following := lines[index + 1]).size == line.size:
