@@ -1,14 +1,27 @@
 """Headless Chromium. Without it or the extra ``clients`` its tests are skipped, unless ``REQUIRE_CLIENTS`` is set, as in ``.ci/run``."""
 
+import atexit
 import importlib.util
 import os
 import shutil
+import tempfile
 from contextlib import asynccontextmanager
+from functools import cache
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from tests.fonts import SANS, font_variables
+
 PATIENCE_MS = 120_000
+
+
+@cache
+def _fonts():
+    folder = tempfile.mkdtemp(prefix="dcnr-fonts-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return font_variables(Path(folder))
 
 
 @asynccontextmanager
@@ -22,7 +35,10 @@ async def browser(host="127.0.0.1", launcher=str, **options):
 
     async with async_playwright() as playwright:
         chromium = await playwright.chromium.launch(
-            executable_path=launcher(program), args=["--disable-gpu", "--disable-quic"], timeout=PATIENCE_MS
+            executable_path=launcher(program),
+            args=["--disable-gpu", "--disable-quic"],
+            env=os.environ | _fonts(),
+            timeout=PATIENCE_MS,
         )
         page, errors, hosts = await chromium.new_page(**options), [], set()
         page.set_default_timeout(PATIENCE_MS)
@@ -40,6 +56,19 @@ async def shows(page, *texts):
     """Wait until it has all."""
     for text in texts:
         await page.get_by_text(text).first.wait_for()
+
+
+async def overflowing_fonts(page):
+    """The font families in which the page is wider than its window."""
+    return await page.evaluate(
+        """(families) => families.filter((family) => {
+            document.body.style.fontFamily = family;
+            const overflows = document.documentElement.scrollWidth > innerWidth;
+            document.body.style.fontFamily = "";
+            return overflows;
+        })""",
+        list(SANS),
+    )
 
 
 async def tab_to(page, name):

@@ -12,7 +12,7 @@ import pytest
 from dcnr.gateway.middleware import Access
 from dcnr.protocol import messages as m
 from dcnr.session import events as e
-from tests.dashboard.browser import browser, shows, tab_to
+from tests.dashboard.browser import browser, overflowing_fonts, shows, tab_to
 from tests.dashboard.crowd import MARKUP, Crowd, peer, served
 from tests.gateway.serving import Model
 
@@ -56,7 +56,7 @@ async def test_a_phone_a_keyboard_texts_of_users_and_a_connection_that_returns(p
                 await page.get_by_role("button", name=f"Views: {view}", expanded=False).wait_for()
                 await page.locator("main:focus").wait_for()  # It comes a moment later, and would swallow keys.
                 await page.get_by_text("Loading").wait_for(state="detached")
-                assert await page.evaluate("document.documentElement.scrollWidth") == 360, view
+                assert await overflowing_fonts(page) == [], view
                 assert await page.locator("main img").count() == 0
             await tab_to(page, "Begin a text")
             await page.keyboard.type("Hi\n")

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dcnr.protocol import messages as m
-from tests.dashboard.browser import browser, shows
+from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 
@@ -69,7 +69,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await page.keyboard.press("Escape")
         assert [await page.locator(one).count() for one in (".sources", ".citation")] == [1, 2]
         await shows(page, "Likely range")
-        assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert await overflowing_fonts(page) == []
 
         await page.get_by_role("button", name="1200 to review").wait_for()
         await page.evaluate(

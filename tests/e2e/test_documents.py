@@ -14,7 +14,7 @@ from dcnr.config import LIMITS
 from dcnr.data.documents.folders import Origins
 from dcnr.data.documents.reader import Reader
 from dcnr.runtime.supervisor import LocalNetwork
-from tests.dashboard.browser import browser, shows
+from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.data.document_files import lines, pdf, scan, stream
 
 
@@ -135,7 +135,7 @@ async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, 
             await page.locator("input[type=file]").set_input_files(tmp_path / name)
             await page.get_by_role("button", name="Upload for review").click()
             await shows(page, said)
-        assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert await overflowing_fonts(page) == []
         await page.goto(
             f"{ben['base_url'].removesuffix('v1')}#key={(local.gateways[0].home / KEYS).read_text().split()[-1]}"
         )

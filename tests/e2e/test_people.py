@@ -14,7 +14,7 @@ from dcnr.cli.main import app
 from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
-from tests.dashboard.browser import browser, shows
+from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.waiting import until
 
 ANSWER = "ok"
@@ -45,7 +45,7 @@ def run(local):
 
 async def fits(page, view):
     """Checks that a view needs no sideways scrolling."""
-    assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), view
+    assert await overflowing_fonts(page) == [], view
 
 
 async def press(page, name):
