@@ -78,6 +78,41 @@ def test_a_tag_chooses_the_file(tag, expected):
     assert choose(REPO, FILES, tag) == expected
 
 
+@pytest.mark.parametrize(
+    "other",
+    [
+        *("mtp-m.gguf", "MTP-m-Q4_K_M.gguf", "m-mtp-Q4_K_M.gguf", "MTP/m-Q4_K_M-MTP.gguf", "eagle3-m-Q4_K_M.gguf"),
+        *("dflash-m-Q4_K_M.gguf", "dspark-m-Q4_K_M.gguf", "m.mmproj-Q4_K_M.gguf", "m.imatrix.gguf"),
+    ],
+)
+def test_a_companion_file_is_never_the_model(other):
+    assert choose(REPO, [other, "long-name-of-a-model.gguf"]) == ["long-name-of-a-model.gguf"]
+    with pytest.raises(UnknownName):
+        choose(REPO, [other], "Q4_K_M")
+
+
+def test_the_default_is_the_nearest_variant_that_can_be_imported():
+    variants = "MTP-Q4_K_M UD-Q4_K_XL Q4_K_S IQ4_NL Q4_0-imatrix UD-Q5_K_XL Q6_K Q8_0 UD-Q8_K_XL BF16 F32 unnamed Q3_K_M UD-Q2_K_XL"
+    files = [f"m-{variant}.gguf" for variant in variants.split()]
+    for first, file in enumerate(files):
+        assert choose(REPO, sorted(files[first:])) == [file]
+
+
+def test_the_variant_that_is_taken_is_named(hub, file, tmp_path):
+    files = {"Tiny-UD-Q4_K_XL.gguf": file.read_bytes(), "Tiny-Q8_0.gguf": b"other", "mtp-Tiny-Q4_K_M.gguf": b"draft"}
+    hub.models[REPO] = files
+    (folder := tmp_path / "folder").mkdir()
+    for name, data in files.items():
+        (folder / name).write_bytes(data)
+    for source in (REPO, folder):
+        assert dcnr.pretrained(source).remarks == (
+            f"{source} has no variant Q4_K_M, so the nearest one is taken: UD-Q4_K_XL",
+        )
+    assert dcnr.pretrained(f"{REPO}:Q4_K_XL").remarks == ()
+    with pytest.raises(InvalidNetwork, match="not of a draft model"):
+        dcnr.pretrained(rewritten(file, tmp_path / "a.gguf", {"general.architecture": "gemma4-assistant"}))
+
+
 def test_a_tag_without_a_complete_file_is_refused():
     assert choose(REPO, ["mmproj.gguf", "long-name.gguf"]) == ["long-name.gguf"]
     with pytest.raises(UnknownName, match="no GGUF file Q4_K, but these variants: BF16, F16, IQ4_XS, Q2_K, "):

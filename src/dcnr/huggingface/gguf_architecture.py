@@ -37,6 +37,10 @@ _FIXED: Mapping[str, Any] = {
 _OTHER_FILES = {
     "adapter": "that of a complete model, and not of a LoRA adapter: import its peft folder with `dcnr model import-hf`",
     "clip": "that of a language model, and not of a vision projector: take the file without mmproj in its name",
+    **dict.fromkeys(
+        ("gemma4-assistant", "eagle3", "dflash"),
+        "that of a complete model, and not of a draft model for speculative decoding: take the file of the model itself",
+    ),
 }
 _MODEL_TYPES = {"gpt-oss": "gpt_oss", "gptoss": "gpt_oss", "granitehybrid": "mamba", "falcon-h1": "falcon_h1"}
 """Unsupported architectures whose ``model_type`` is spelled differently."""

@@ -63,7 +63,9 @@ class GgufImport(ModelDescription):
                 done += rows.nbytes
                 if progress is not None:
                     progress("reading", done, model.size_bytes)
-        return replace(model, origin={**model._source.origin(), **model.origin})
+        return replace(
+            self, origin={**model._source.origin(), **self.origin}, _source=model._source, _tensors=model._tensors
+        )
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""

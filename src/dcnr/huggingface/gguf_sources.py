@@ -14,7 +14,17 @@ from pathlib import Path
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_variants import PREFERRED, choose, is_gguf_name, parts_of, stem_of, variant_of
+from dcnr.huggingface.gguf_variants import (
+    DEFAULT,
+    choice_remarks,
+    choose,
+    is_gguf_name,
+    is_importable,
+    parts_of,
+    stem_of,
+    variant_of,
+    variants_of,
+)
 from dcnr.huggingface.small_files import read_json
 from dcnr.installation import extra_command
 
@@ -48,7 +58,7 @@ class GgufSource:
     parts: tuple[Part, ...]
     place: Mapping[str, str | int]
     """The keys of a release's origin that say where the model is from."""
-    instead: str = f"the variant {PREFERRED[0]}"
+    instead: str = f"the variant {DEFAULT}"
     """What to fetch if the file has a tensor type that is not supported."""
     on_hub: hub.OnHub | None = None
     remarks: tuple[str, ...] = ()
@@ -103,16 +113,19 @@ def is_gguf_file(path: Path) -> bool:
 
 def on_disk(path: Path) -> GgufSource:
     """Returns the model in a file, in the split file of which it is a part, or the default variant in a folder."""
+    remarks: tuple[str, ...] = ()
     if path.is_dir():
-        path /= choose(str(path), os.listdir(path))[0]
+        names = os.listdir(path)
+        folder, path = path, path / choose(str(path), names)[0]
+        remarks = choice_remarks(str(folder), variants_of(names))
     files = parts_of(path.name)
     if files[1:] and (missing := [part for part in map(path.with_name, files) if not part.is_file()]):
         raise InvalidData(f"file not found: {missing[0]}. All {len(files)} parts of a split file must be in one folder")
     parts = tuple(local_part(path.with_name(file)) for file in files)
-    return GgufSource(name=stem_of(path.name), parts=parts, place={"file": files[0]})
+    return GgufSource(name=stem_of(path.name), parts=parts, place={"file": files[0]}, remarks=remarks)
 
 
-def on_hub(model: hub.OnHub) -> GgufSource:
+def on_hub(model: hub.OnHub, remarks: tuple[str, ...] = ()) -> GgufSource:
     """Returns the model in GGUF files of the hub. Until a file is in the cache, the hub is asked for each range that is read."""
 
     def part(file: hub.File) -> Part:
@@ -122,13 +135,14 @@ def on_hub(model: hub.OnHub) -> GgufSource:
         return Part(name=f"{model.name}/{file.name}", size_bytes=file.size_bytes, read=read, digest=lambda: file.etag)
 
     first = model.weights[0].name
-    others = [f"{model.name}:{one}" for one in PREFERRED if one in model.variants and one != variant_of(first)]
+    others = [f"{model.name}:{one}" for one in model.variants if is_importable(one) and one != variant_of(first)]
     return GgufSource(
         name=f"{model.name}:{variant_of(first)}",
         parts=tuple(map(part, model.weights)),
         place=model.origin | {"file": first},
-        instead=others[0] if others else f"the variant {PREFERRED[0]} from another repository",
+        instead=others[0] if others else f"the variant {DEFAULT} from another repository",
         on_hub=model,
+        remarks=remarks,
     )
 
 

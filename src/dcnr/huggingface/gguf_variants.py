@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from dcnr.errors import InvalidData, UnknownName
 
 LATEST = "latest"
 """The tag that means the default variant, as in Ollama."""
-PREFERRED = ("Q4_K_M", "Q4_K_S", "IQ4_XS", "Q4_0", "Q5_K_M", "Q5_K_S", "Q6_K", "Q8_0", "BF16", "F16", "FP16", "F32")
-"""Variants that can be imported. The default is the first one that a repository or folder has."""
+DEFAULT = "Q4_K_M"
+_NEAREST_FIRST = (
+    *(DEFAULT, "Q4_K", "Q4_K_L", "Q4_K_XL", "Q4_K_S", "IQ4_XS", "IQ4_NL", "Q4_0", "Q4_1"),
+    *("Q5_K_S", "Q5_K_M", "Q6_K", "Q8_0", "BF16", "F16"),
+)
+"""The order among variants that have the same number of bits."""
+_IMPORTABLE = re.compile(r"(?:UD-)?(?:Q[4568]_(?:K(?:_[A-Z]+)?|[01])|IQ4_(?:XS|NL)|BF16|FP?16|FP?32)")
 _ENDING = re.compile(r"(?:-\d{5}-of-(\d{5}))?(\.gguf)$", re.IGNORECASE)
 _VARIANT = re.compile(r"(?<![A-Z\d])(?:UD-)?(?:[IT]?Q\d(?:_[A-Z\d]{1,3})+|BF16|FP?16|FP?32|MXFP4(?:_MOE)?)(?![A-Z\d])")
-_NO_MODEL = re.compile(r"mmproj|(?:^|/)imatrix[^/]*$", re.IGNORECASE)
-"""Matches vision projectors and importance matrices, which are GGUF files too."""
+_COMPANION = re.compile(r"(?i:mmproj|(?:^|/)(?:mtp|eagle3|dflash|dspark)[-/])|(?:mtp|eagle3|dflash|dspark)-[^/]*$")
+"""Matches vision projectors and the draft models of speculative decoding, by llama.cpp's keywords. Within a name, their letter case
+counts, as it does there: ``Qwen3.5-4B-MTP-Q4_K_M.gguf`` is a complete model."""
 
 
 def is_gguf_name(file: str) -> bool:
@@ -40,9 +46,41 @@ def parts_of(file: str) -> list[str]:
 
 
 def model_files(files: Collection[str]) -> list[str]:
-    """Returns the GGUF files that have models, the shortest name first."""
-    models = (file for file in files if is_gguf_name(file) and not _NO_MODEL.search(file))
-    return sorted(models, key=lambda file: (len(file), file))
+    """Returns the GGUF files that have models: the variant nearest to :data:`DEFAULT` first, and of one variant the shortest name."""
+    return sorted(filter(_is_model, files), key=lambda file: (_distance(variant_of(file)), len(file), file))
+
+
+def _is_model(file: str) -> bool:
+    name = stem_of(file).upper()
+    # Unlike in llama.cpp, a name such as model-Q4_K_M-imatrix is a model, which was quantized with an importance matrix.
+    is_importance_matrix = name.startswith("IMATRIX") or ("IMATRIX" in name and not _VARIANT.search(name))
+    return is_gguf_name(file) and not is_importance_matrix and not _COMPANION.search(file)
+
+
+def is_importable(variant: str) -> bool:
+    """Whether a variant's name promises tensor types that are supported."""
+    return _IMPORTABLE.fullmatch(variant) is not None
+
+
+def _distance(variant: str) -> tuple[int, ...]:
+    """Sort key of a variant: first those that can be imported, then files that name none, then the others, each nearest to 4 bits first."""
+    if not _VARIANT.fullmatch(variant):
+        return (1,)
+    plain, bits = variant.removeprefix("UD-"), int(re.findall(r"\d+", variant)[0])
+    place = _NEAREST_FIRST.index(plain) if plain in _NEAREST_FIRST else len(_NEAREST_FIRST)
+    return 0 if is_importable(variant) else 2, abs(bits - 4), place
+
+
+def choice_remarks(where: str, variants: Sequence[str]) -> tuple[str, ...]:
+    """Returns a remark that names the first of ``variants`` as the choice, unless it is the usual or the only one."""
+    if len(variants) <= 1 or variants[0] == DEFAULT:
+        return ()
+    return (f"{where} has no variant {DEFAULT}, so the nearest one is taken: {variants[0]}",)
+
+
+def variants_of(files: Collection[str]) -> tuple[str, ...]:
+    """Returns the variants of the models among ``files``, the default one first."""
+    return tuple(dict.fromkeys(map(variant_of, model_files(files))))
 
 
 def choose(where: str, files: Collection[str], tag: str = LATEST) -> list[str]:
@@ -50,11 +88,13 @@ def choose(where: str, files: Collection[str], tag: str = LATEST) -> list[str]:
 
     Raises :class:`UnknownName`, and :class:`InvalidData` if a part is missing. ``where`` names the repository or folder.
     """
-    models, wanted = model_files(files), PREFERRED if tag.lower() == LATEST else (tag.upper(), f"UD-{tag.upper()}")
+    models, wanted = model_files(files), (tag.upper(), f"UD-{tag.upper()}")
     matches = [file for file in files if is_gguf_name(file) and tag.lower() in (file.lower(), stem_of(file).lower())]
     matches += [file for variant in wanted for file in models if variant_of(file) == variant]
-    if not (matches := matches or models * (wanted is PREFERRED)):
-        known = ", ".join(sorted(set(map(variant_of, models))))
+    if tag.lower() == LATEST:
+        matches += models
+    if not matches:
+        known = ", ".join(sorted(variants_of(files)))
         raise UnknownName(f"{where} has no GGUF file" + f" {tag}, but these variants: {known}" * bool(known))
     parts = parts_of(matches[0])
     if missing := set(parts).difference(files):

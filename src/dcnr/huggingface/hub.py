@@ -25,7 +25,7 @@ from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownNam
 from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variant_of
+from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variants_of
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shards
 from dcnr.installation import extra_command
@@ -93,8 +93,8 @@ class OnHub:
     """Names of the model's small files (config, tokenizer, ...) that must be downloaded."""
     ref: str | None = None
     """The revision that the hub was asked for ('' = the newest); ``None`` = the model was found in the cache, without the hub."""
-    variants: frozenset[str] = frozenset()
-    """The variants of all GGUF files of the repository, such as ``Q4_K_M``."""
+    variants: tuple[str, ...] = ()
+    """The variants of all GGUF files of the repository, such as ``Q4_K_M``, the default one first."""
 
     @property
     def is_gguf(self) -> bool:
@@ -200,7 +200,7 @@ def find(name: str, revision: str = "") -> OnHub:
         weights=weights,
         description=tuple(file for file in files if file in needed or _NAMED_TEMPLATE.fullmatch(file)),
         ref=revision,
-        variants=frozenset(map(variant_of, model_files(files))),
+        variants=variants_of(files),
     )
     if ggufs or len(weights) == 1 or INDEX not in files:
         return model
@@ -262,6 +262,7 @@ def _in_cache(name: str, revision: str, tag: str) -> OnHub:
         licence=read_licence(folder),
         weights=tuple(File(name=file, size_bytes=(folder / file).stat().st_size, etag="") for file in weights),
         description=tuple(file for file in files if file in DESCRIPTION),
+        variants=variants_of(files),
     )
 
 

@@ -12,7 +12,7 @@ from dcnr.huggingface import hub
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf_sources import GgufSource, in_ollama, is_gguf_file, ollama_manifests, on_disk, on_hub
-from dcnr.huggingface.gguf_variants import LATEST, is_gguf_name, model_files
+from dcnr.huggingface.gguf_variants import LATEST, choice_remarks, is_gguf_name, model_files
 from dcnr.huggingface.small_files import file_in
 
 if TYPE_CHECKING:
@@ -97,7 +97,10 @@ def _local(text: str) -> GgufSource | None:
 
 def _on_hub(name: str, revision: str) -> hub.OnHub | GgufSource:
     found = hub.find(name, revision)
-    return on_hub(found) if found.is_gguf else found
+    if not found.is_gguf:
+        return found
+    has_tag = name.partition(":")[2].lower() not in ("", LATEST)
+    return on_hub(found, () if has_tag else choice_remarks(found.name, found.variants))
 
 
 def _knows(net: Client, name: str) -> bool:
