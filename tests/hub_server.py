@@ -34,6 +34,10 @@ class Hub:
         """Fields that replace those of every model's description."""
         self.etags: dict[str, str] = {}
         """By file name, what is sent in place of the hash."""
+        self.response_bytes_most = 1 << 40
+        """A larger download is answered with status 400, as by the hub's CDN."""
+        self.ranges = True
+        """Whether the header ``Range`` is followed."""
         self.downloads: list[tuple[str, str]] = []
         """The name of each file that was sent, and the part that was asked for."""
 
@@ -88,7 +92,7 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
             part = self.headers.get("Range", "")
             if self.command == "GET":
                 hub.downloads.append((name, part))
-            if not part:
+            if not (part and hub.ranges):
                 self._send(200, data, headers)
                 return
             first, _, last = part.removeprefix("bytes=").partition("-")
@@ -97,6 +101,8 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
             self._send(206, data[int(first) : end], headers)
 
         def _send(self, status: int, body: bytes, headers: dict[str, str] | None = None) -> None:
+            if self.command == "GET" and "ETag" in (headers or {}) and len(body) > hub.response_bytes_most:
+                status, body, headers = 400, b"", None
             self.send_response(status)
             for key, value in (headers or {}).items():
                 self.send_header(key, value)

@@ -9,8 +9,9 @@ import pytest
 from huggingface_hub import constants
 
 import dcnr
-from dcnr.errors import InvalidData, InvalidNetwork, UnknownName, UsageError
+from dcnr.errors import InvalidData, InvalidNetwork, Unavailable, UnknownName, UsageError
 from dcnr.huggingface import gguf_reader
+from dcnr.huggingface import hub as hub_client
 from dcnr.huggingface.gguf_variants import choose
 from dcnr.planning.inputs import planned_model
 from dcnr.roles import model_sources
@@ -186,6 +187,28 @@ def test_a_model_of_the_hub_is_downloaded_once(name, hub, file, monkeypatch):
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
     assert dcnr.pretrained(name).origin == model.origin
     assert not hub.downloads
+
+
+@pytest.mark.parametrize("ranges", [True, False])
+def test_a_file_above_the_limit_of_one_response_is_downloaded(ranges, hub, file, monkeypatch):
+    monkeypatch.setattr(constants, "MAX_HTTP_DOWNLOAD_SIZE", limit := file.stat().st_size // 3 + 1)
+    hub.ranges, hub.response_bytes_most = ranges, limit if ranges else 3 * limit
+    assert (hub_client.download(hub_client.find(REPO)) / "Tiny-Q4_K_M.gguf").read_bytes() == file.read_bytes()
+    assert len(hub.downloads) == (3 if ranges else 1)
+
+
+def test_a_large_download_resumes_and_a_refused_one_names_the_remedy(hub, file, monkeypatch):
+    monkeypatch.setattr(constants, "MAX_HTTP_DOWNLOAD_SIZE", 50_000)
+
+    def refuse_the_rest(*_):
+        hub.response_bytes_most = 0
+
+    with pytest.raises(Unavailable, match=f"`hf download {REPO} Tiny-Q4_K_M.gguf --revision {hub_server.COMMIT}`"):
+        hub_client.download(hub_client.find(REPO), refuse_the_rest)
+    hub.response_bytes_most = 50_000
+    hub.downloads.clear()
+    assert (hub_client.download(hub_client.find(REPO)) / "Tiny-Q4_K_M.gguf").read_bytes() == file.read_bytes()
+    assert hub.downloads[0][1] == "bytes=50000-99999"
 
 
 def test_a_split_file_in_a_subfolder_of_the_hub(hub, file, tmp_path):

@@ -31,6 +31,7 @@ from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shard
 from dcnr.installation import extra_command
 from dcnr.model.memory import mb
 from dcnr.platform import files
+from dcnr.platform.shell import quote
 from dcnr.runtime.durable import lock, remove
 
 _NAME_CHARACTERS = 150
@@ -63,6 +64,8 @@ _REPOSITORY = re.compile(r"(?:\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
 _ETAG = re.compile(r"\w[\w.+=-]{0,199}", re.ASCII)
 """Matches an ETag that is safe as a file name. The hub sends a hash, but a mirror may send anything."""
 _SHOWN_CHARACTERS = 200
+_RANGE_BYTES = 1 << 30
+"""Size of the ranges in which a file above the limit of ``huggingface_hub`` (50 GB) is requested."""
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 Progress = Callable[[str, int, int], None]
@@ -376,9 +379,7 @@ def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
 
 def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], None]) -> None:
     """Download a Hub file to ``blob`` in the cache, resuming a partial download, and verify its sha256 if the ETag is one."""
-    from huggingface_hub import hf_hub_url
-    from huggingface_hub.file_download import http_get
-    from huggingface_hub.utils import build_hf_headers, disable_progress_bars
+    from huggingface_hub.utils import disable_progress_bars
 
     disable_progress_bars()
     partial_file = blob.with_name(f"{file.etag}.incomplete")
@@ -389,13 +390,8 @@ def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], 
             return
         if partial_file.stat().st_size > file.size_bytes:
             arriving.truncate(0)
-        http_get(
-            hf_hub_url(model.name, file.name, revision=model.revision),
-            arriving,
-            resume_size=partial_file.stat().st_size,
-            headers=build_hf_headers(),
-            expected_size=file.size_bytes or None,
-        )
+        arriving.seek(0, os.SEEK_END)
+        _receive(model, file, arriving)
         arriving.flush()
         if _SHA256.fullmatch(file.etag):
             with partial_file.open("rb") as whole:
@@ -404,6 +400,34 @@ def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], 
                 remove(partial_file)
                 raise Unavailable(f"{model.name}: {file.name} was damaged on its way and has been deleted: try again")
         files.retrying(os.rename, partial_file, blob)
+
+
+def _receive(model: OnHub, file: File, arriving: _ProgressWriter) -> None:
+    """Append what is missing of a Hub file. One that is too large for a single response of the hub's CDN is requested in ranges."""
+    from huggingface_hub import constants, errors, hf_hub_url
+    from huggingface_hub.file_download import http_get
+    from huggingface_hub.utils import build_hf_headers
+
+    get = partial(http_get, hf_hub_url(model.name, file.name, revision=model.revision), arriving)
+    if file.size_bytes <= constants.MAX_HTTP_DOWNLOAD_SIZE:
+        get(resume_size=arriving.tell(), headers=build_hf_headers(), expected_size=file.size_bytes or None)
+        return
+    while (first := arriving.tell()) < file.size_bytes:
+        end = min(first + min(_RANGE_BYTES, constants.MAX_HTTP_DOWNLOAD_SIZE), file.size_bytes)
+        # The library moves the beginning of the range to ``resume_size``.
+        headers = build_hf_headers() | {"Range": f"bytes=0-{end - 1}", "Accept-Encoding": "identity"}
+        try:
+            get(resume_size=first, headers=headers, expected_size=end)
+        except errors.HfHubHTTPError as error:
+            if error.response.status_code != HTTPStatus.BAD_REQUEST:
+                raise
+            raise Unavailable(
+                f"{model.name}: the hub refuses to send {file.name} ({mb(file.size_bytes)}) over HTTP. Download it with "
+                f"`hf download {model.name} {quote(file.name)} --revision {model.revision}`, then repeat this command"
+            ) from error
+        except OSError:
+            if arriving.tell() != file.size_bytes:  # Otherwise a mirror has ignored the range, and sent all.
+                raise
 
 
 class _ProgressWriter(io.BufferedWriter):
