@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import shutil
 import subprocess
 
 import gguf
@@ -56,12 +55,20 @@ def split(file, folder, stem):
     return sorted(folder.glob(f"{stem}-*.gguf"))
 
 
-def add_to_ollama(folder, name, file, *other_layers):
-    """Stores a file as Ollama does. ``name``: HOST/NAMESPACE/MODEL/TAG. Returns the manifest."""
-    digest = hashlib.sha256(file.read_bytes()).hexdigest()
+def add_blob(folder, data):
+    """Stores bytes among the blobs of Ollama. Returns their digest, as manifests have it."""
+    digest = hashlib.sha256(data).hexdigest()
     (folder / "blobs").mkdir(parents=True, exist_ok=True)
-    shutil.copy(file, folder / "blobs" / f"sha256-{digest}")
-    kinds = (f"application/vnd.ollama.image.{kind}" for kind in ("model", *other_layers))
-    (manifest := folder / "manifests" / name).parent.mkdir(parents=True, exist_ok=True)
-    manifest.write_text(json.dumps({"layers": [{"mediaType": kind, "digest": f"sha256:{digest}"} for kind in kinds]}))
+    (folder / "blobs" / f"sha256-{digest}").write_bytes(data)
+    return f"sha256:{digest}"
+
+
+def add_to_ollama(folder, name, file, *other_layers, layout="manifests", template=None):
+    """Stores a file as Ollama does. ``name``: HOST/NAMESPACE/MODEL/TAG. Returns the manifest."""
+    layers = dict.fromkeys(("model", *other_layers), add_blob(folder, file.read_bytes()))
+    if template is not None:
+        layers["template"] = add_blob(folder, template.encode())
+    entries = [{"mediaType": f"application/vnd.ollama.image.{kind}", "digest": one} for kind, one in layers.items()]
+    (manifest := folder / layout / name).parent.mkdir(parents=True, exist_ok=True)
+    manifest.write_text(json.dumps({"layers": entries}))
     return manifest

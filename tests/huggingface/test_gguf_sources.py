@@ -2,6 +2,7 @@
 
 import hashlib
 import importlib.util
+import json
 import shutil
 
 import numpy as np
@@ -16,7 +17,7 @@ from dcnr.huggingface.gguf_variants import choose
 from dcnr.planning.inputs import planned_model
 from dcnr.roles import model_sources
 from tests import hub_server, llama_cpp
-from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten, split
+from tests.huggingface.gguf_files import add_blob, add_to_ollama, exported, rewritten, split
 
 REPO = "somebody/Tiny-GGUF"
 
@@ -272,6 +273,38 @@ def test_a_model_of_ollama_is_found_by_its_name(stored, given, name, file, ollam
     model = dcnr.pretrained(given)
     assert same(model, file)
     assert (model.origin["gguf"], model.origin["ollama"], model.remarks, hub.downloads) == (name, name, (), [])
+
+
+@pytest.mark.parametrize(
+    ("stored", "given", "name"),
+    [
+        ("ollama.com/library/tiny/latest", "tiny", "tiny:latest"),
+        ("ollama.com/library/tiny/latest", "registry.ollama.ai/library/tiny:latest", "tiny:latest"),
+        ("ollama.com/somebody/tiny/1b", "somebody/tiny:1b", "somebody/tiny:1b"),
+        ("localhost%3A5000/club/tiny/1b", "localhost:5000/club/tiny:1b", "localhost:5000/club/tiny:1b"),
+    ],
+)
+def test_a_link_in_manifests_v2_comes_before_an_older_manifest(stored, given, name, file, ollama_models):
+    add_to_ollama(ollama_models, stored.replace("ollama.com", "registry.ollama.ai"), file, "adapter")
+    manifest = add_to_ollama(ollama_models, stored, file, layout="manifests-v2")
+    blob = add_blob(ollama_models, manifest.read_bytes()).replace(":", "-")
+    manifest.unlink()
+    manifest.symlink_to(f"../../../../blobs/{blob}")
+    assert dcnr.pretrained(given).origin["ollama"] == name
+
+
+def test_of_a_list_of_manifests_the_gguf_file_that_ollama_runs_is_taken(file, ollama_models, tmp_path):
+    files = {"ggml": file, "llamacpp": rewritten(file, tmp_path / "migrated.gguf", {"general.name": "migrated"})}
+    children = [{"runner": "mlx", "format": "safetensors", "digest": add_blob(ollama_models, b'{"layers": []}')}]
+    for runner, one in files.items():
+        manifest = add_to_ollama(ollama_models, "ollama.com/library/tiny/latest", one, layout="manifests-v2")
+        children.append({"runner": runner, "format": "gguf", "digest": add_blob(ollama_models, manifest.read_bytes())})
+    manifest.write_text(json.dumps({"manifests": children}))
+    for runner in ("llamacpp", "ggml"):
+        assert dcnr.pretrained("tiny").origin["digest"] == hashlib.sha256(files[runner].read_bytes()).hexdigest()
+        (ollama_models / "blobs" / children.pop()["digest"].replace(":", "-")).unlink()
+    with pytest.raises(InvalidData, match="found no GGUF file, as for a cloud or MLX model"):
+        dcnr.pretrained("tiny")
 
 
 def test_what_ollama_lacks_or_adds_is_named(file, ollama_models):

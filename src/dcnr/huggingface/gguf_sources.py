@@ -1,13 +1,12 @@
-"""The places where a GGUF model can be: the disk, the hub, or an installation of Ollama. No Ollama server is contacted."""
+"""The places where a GGUF model can be: the disk or the hub. :mod:`.ollama_store` has those of Ollama."""
 
 from __future__ import annotations
 
-import glob
 import hashlib
 import importlib.util
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
@@ -25,14 +24,9 @@ from dcnr.huggingface.gguf_variants import (
     variant_of,
     variants_of,
 )
-from dcnr.huggingface.small_files import read_json
 from dcnr.installation import extra_command
 
 MAGIC = b"GGUF"
-_OLLAMA_DEFAULTS = ("registry.ollama.ai", "library")
-"""The host and the namespace of a name in Ollama that has none."""
-_OLLAMA_LAYER = "application/vnd.ollama.image."
-_OLLAMA_UNUSED = {"system": "system prompt", "params": "parameters", "messages": "messages"}
 _NAME_CHARACTERS = 90
 """Length to which the default name of a release is cut. It leaves room for a suffix."""
 
@@ -143,36 +137,4 @@ def on_hub(model: hub.OnHub, remarks: tuple[str, ...] = ()) -> GgufSource:
         instead=others[0] if others else f"the variant {DEFAULT} from another repository",
         on_hub=model,
         remarks=remarks,
-    )
-
-
-def ollama_manifests(model: str, folders: Iterable[Path]) -> dict[str, Path]:
-    """Finds ``[[HOST/]NAMESPACE/]MODEL``, in any letter case, in folders of Ollama's models. Returns its manifests by lower-case tag."""
-    words = model.lower().split("/")
-    wanted = "/".join([*_OLLAMA_DEFAULTS[: 3 - len(words)], *words])
-    # Unlike `Path.glob`, this skips the folder of the Linux service if the user may not enter it.
-    found = [Path(path) for folder in folders for path in glob.glob(f"{glob.escape(str(folder))}/manifests/*/*/*/*")]
-    return {path.name.lower(): path for path in reversed(found) if "/".join(path.parts[-4:-1]).lower() == wanted}
-
-
-def in_ollama(manifest: Path) -> GgufSource:
-    """Returns the model that a manifest of Ollama describes. Raises :class:`InvalidData`."""
-    name = f"{'/'.join(manifest.parts[-4:-1])}:{manifest.name}"
-    name = name.removeprefix(f"{_OLLAMA_DEFAULTS[0]}/").removeprefix(f"{_OLLAMA_DEFAULTS[1]}/")
-    digests: dict[str, list[str]] = {}
-    for layer in layers if isinstance(layers := read_json(manifest).get("layers"), list) else ():
-        match layer:
-            case {"mediaType": str(kind), "digest": str(digest)} if re.fullmatch("sha256[:-][0-9a-f]{64}", digest):
-                digests.setdefault(kind.removeprefix(_OLLAMA_LAYER), []).append(digest[-64:])
-    if "adapter" in digests or "model" not in digests:
-        found = "a LoRA adapter on another model" if "adapter" in digests else "no GGUF file, as for a cloud model"
-        advice = ". Merge the two with `llama-export-lora`, and import the result" * ("adapter" in digests)
-        raise InvalidData(f"{name} in Ollama: found {found}, expected a complete model in a GGUF file{advice}")
-    unused = " and ".join(what for kind, what in _OLLAMA_UNUSED.items() if kind in digests)
-    return GgufSource(
-        name=name,
-        parts=tuple(local_part(manifest.parents[4] / "blobs" / f"sha256-{one}", one) for one in digests["model"]),
-        place={"ollama": name},
-        instead="a tag that ends in q4_K_M with `ollama pull`",
-        remarks=(f"only the GGUF file of {name} is imported, not the {unused} of its Modelfile",) * bool(unused),
     )

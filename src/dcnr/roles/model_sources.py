@@ -11,8 +11,9 @@ from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf_sources import GgufSource, in_ollama, is_gguf_file, ollama_manifests, on_disk, on_hub
+from dcnr.huggingface.gguf_sources import GgufSource, is_gguf_file, on_disk, on_hub
 from dcnr.huggingface.gguf_variants import LATEST, choice_remarks, is_gguf_name, model_files
+from dcnr.huggingface.ollama_store import in_ollama, ollama_manifests
 from dcnr.huggingface.small_files import file_in
 
 if TYPE_CHECKING:
@@ -122,17 +123,24 @@ def _manifests(name: str) -> dict[str, Path]:
     """Returns Ollama's manifests of the model ``name``, whatever its tag, by their tags."""
     if ("/" in name and ":" not in name) or os.path.exists(name):  # OWNER/NAME without a tag means the hub.
         return {}
-    return ollama_manifests(name.partition(":")[0], (Path(os.path.expanduser(one)) for one in _ollama_folders()))
+    return ollama_manifests(_model_and_tag(name)[0], (Path(os.path.expanduser(one)) for one in _ollama_folders()))
 
 
 def _manifest(name: str) -> Path | None:
-    return _manifests(name).get(name.partition(":")[2].lower() or LATEST)
+    return _manifests(name).get(_model_and_tag(name)[1].lower() or LATEST)
+
+
+def _model_and_tag(name: str) -> tuple[str, str]:
+    """Splits a name in Ollama, whose host may have a port. The tag may be ''."""
+    prefix, slash, last = name.rpartition("/")
+    model, _, tag = last.partition(":")
+    return prefix + slash + model, tag
 
 
 def _not_found(text: str) -> UsageError | UnknownName:
     if is_gguf_name(text) or text.startswith((".", "/", "~")) or Path(text).drive:
         return UsageError(f"file not found: {text}")
-    if others := sorted(f"{text.partition(':')[0]}:{path.name}" for path in _manifests(text).values()):
+    if others := sorted(f"{_model_and_tag(text)[0]}:{path.name}" for path in _manifests(text).values()):
         return UnknownName(f"Ollama has no model {text}, but {', '.join(others)}: give the name with its tag")
     return UnknownName(
         f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: give the name with its tag as `ollama list` "
