@@ -3,7 +3,8 @@
 import ast
 import re
 
-from checks.files import at, code, package_files, report
+from checks.files import at, code, package_files, report, suite_files
+from tests.portable import is_marked
 from tests.sources import SRC
 
 PLATFORM = SRC / "dcnr" / "platform"
@@ -27,6 +28,16 @@ def test_only_the_platform_package_uses_what_a_system_lacks() -> None:
         if PLATFORM not in path.parents
         for line, name, *_ in (*code(path).imports, *code(path).calls)
         if is_specific(name)
+    )
+
+
+def test_portable_tests_name_no_loopback_address_that_macos_lacks() -> None:
+    report(
+        f"{at(path, number)}: found {found[0]}, expected 127.0.0.1 or `second_loopback` of tests/portable.py"
+        for path in suite_files()
+        if path.name.startswith("test_") and is_marked(path)
+        for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
+        if (found := re.search(r"\b127\.(?!0\.0\.1\b)\d+\.\d+\.[\d{]+", line))
     )
 
 

@@ -2,11 +2,24 @@
 
 import os
 import re
+import socket
 import sys
 from importlib.util import find_spec
 
+import pytest
+
 HAS_TORCH = find_spec("torch") is not None
 UNDER_WINE = sys.platform == "win32" and "WINEPREFIX" in os.environ
+
+
+def second_loopback():
+    """Returns another loopback address than 127.0.0.1, or skips the test where the system has none, as macOS by default."""
+    address = "127.0.0.2"
+    try:
+        socket.create_server((address, 0)).close()
+    except OSError:
+        pytest.skip("this system has only one IPv4 loopback address")
+    return address
 
 
 def is_selected(config):

@@ -25,6 +25,7 @@ from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.server import serve
 from dcnr.trust.charter import id_of
+from tests.portable import second_loopback
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, PRODUCER, STRANGER, Member, community
 from tests.transport.peers import Peer, beat, frame_of
 
@@ -236,15 +237,17 @@ async def test_nobody_at_the_address_is_told_as_such(tmp_path: Path) -> None:
             await client.call(GetStatus())
 
 
-@pytest.mark.parametrize("order", [("127.0.0.1", "127.0.0.2"), ("127.0.0.2", "127.0.0.1")])
+@pytest.mark.parametrize("reverse", [False, True])
 async def test_a_host_name_may_stand_for_several_orchestrators(
-    order: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    reverse: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    other = second_loopback()
+    order = sorted(("127.0.0.1", other), reverse=reverse)
     both = community(replace(CHARTER, orchestrators=(ORCHESTRATOR.key.hex(), ANN.key.hex())))
     first = Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator", in_=both)
     async with first, Orchestrator(tmp_path, ANN, role="orchestrator", in_=both) as second:
         port = int(first.address.rpartition(":")[2])
-        second.server = await serve(f"127.0.0.2:{port}", second.hub, *second.services())
+        second.server = await serve(f"{other}:{port}", second.hub, *second.services())
         # gRPC has a resolver of its own, but takes several addresses in place of a name.
         name = "ipv4:" + ",".join(f"{host}:{port}" for host in order)
         found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in order]

@@ -24,6 +24,7 @@ from dcnr.transport.grpc.generated import link_pb2
 from dcnr.transport.grpc.server import serve
 from dcnr.transport.grpc.transport import Tasks
 from tests.coroutines import run
+from tests.portable import second_loopback
 from tests.transport.peers import DEADLINE_S, Peer, beat, frame_of
 
 pytestmark = pytest.mark.portable
@@ -451,7 +452,7 @@ def test_a_port_that_is_taken_at_one_address_of_a_name_is_taken(taken: str, monk
 
 
 def test_a_free_port_that_another_program_takes_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = [(socket.AF_INET, 1, 6, "", (address, 0)) for address in ("127.0.0.1", "127.0.0.2")]
+    found = [(socket.AF_INET, 1, 6, "", (address, 0)) for address in ("127.0.0.1", second_loopback())]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: found)
     check, taken = server_module._check_free, []
 
@@ -490,13 +491,14 @@ async def test_all_addresses_of_ipv4_are_none_of_ipv6() -> None:
 
 
 async def test_an_address_that_the_machine_gets_later_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    later = second_loopback()
     places = [SimpleNamespace(family=socket.AF_INET, address="127.0.0.1")]
     monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"lo": places})
     monkeypatch.setattr(server_module, "_ADDRESSES_INTERVAL_S", 0.05)
     add, added = server_module._add, asyncio.Event()
 
     def adding(server: Any, listen: str, address: str, port: int, credentials: Any) -> int:
-        if address == "127.0.0.2":
+        if address == later:
             added.set()
         return add(server, listen, address, port, credentials)
 
@@ -505,15 +507,15 @@ async def test_an_address_that_the_machine_gets_later_is_served(monkeypatch: pyt
     server = await serve("0.0.0.0:0", hub, None, None)
     port = int(server.address.rpartition(":")[2])
     with pytest.raises(OSError, match="refused"):
-        socket.create_connection(("127.0.0.2", port), DEADLINE_S)
-    places.append(SimpleNamespace(family=socket.AF_INET, address="127.0.0.2"))
+        socket.create_connection((later, port), DEADLINE_S)
+    places.append(SimpleNamespace(family=socket.AF_INET, address=later))
     await asyncio.wait_for(added.wait(), DEADLINE_S)
     async with Peer("a") as a:
-        a.hub.dial(hub.descriptor.peer, (f"127.0.0.2:{port}",))
+        a.hub.dial(hub.descriptor.peer, (f"{later}:{port}",))
         await a.events.count("up", 1)
     await hub.stop()
     with pytest.raises(OSError, match="refused"):
-        socket.create_connection(("127.0.0.2", port), DEADLINE_S)
+        socket.create_connection((later, port), DEADLINE_S)
 
 
 def test_an_address_of_another_machine_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
