@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import tempfile
+from collections import Counter
 from functools import cache
 
 import pytest
@@ -94,8 +95,18 @@ def pytest_configure(config):
         config.pluginmanager.register(durations.Recorder(ROOT))
 
 
+def pytest_terminal_summary(terminalreporter):
+    """Counts the skipped tests by reason. ``-rs`` lists each."""
+    skipped = terminalreporter.stats.get("skipped", ())
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ").partition("\n")[0] for report in skipped)
+    if reasons:
+        terminalreporter.section("skipped, by reason; `pytest -rs` lists each test")
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"{count:6}  {reason}")
+
+
 def pytest_collection_modifyitems(items):
-    """Trials that are not asked for are skipped, not deselected, so that the summary names them."""
+    """Trials that are not asked for are skipped, not deselected, so that the summary counts them."""
     trials = os.environ.get("TRIALS")
     durations.longest_first(items, durations.recorded(ROOT), trials=trials is not None)
     for item in items:
