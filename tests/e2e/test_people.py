@@ -153,7 +153,9 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
     await run("charter", "propose", "--vote")
     ana, ben, cem = [await run("people", "add", name, "--json") for name in ("Ana", BEN, "Cem")]
     assert ana["key"].encode() not in texts_in(store)
-    assert "no person 'Bob'" in await run("invite", "--for", "Bob", code=2)
+    refusal = await run("invite", "--for", "Bob", code=2)
+    assert "no person 'Bob'" in refusal
+    assert "first:  dcnr people add Bob" in refusal
     await run("invite", "--for", BEN)
     with dcnr.connect(local.address) as net:  # The network's own PNodes stand in for those that would join.
         net.tie_invite(BEN, next(one.invite for one in net.invites().invites if one.joined))

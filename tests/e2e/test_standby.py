@@ -234,6 +234,7 @@ def test_a_standby_takes_over_when_the_founders_disk_is_gone(club):
     club.kill_founder()
     with founder.host.cut_off(north.host, club.router, club.other_router, club.pnodes["server"].host):
         assert "a standby has taken over" in founder.start(UP).finish(1).screen  # Its store remembers that.
+        assert f"store is now at {north.host.ipv4}:" in founder.start("dcnr status").finish(1).screen
     note("the old founder is refused")
 
     club.kill("north")  # The former standby is the store also after a restart.

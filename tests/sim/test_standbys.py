@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
+from dcnr.cli.connection import find_network
 from dcnr.devtools.sim.process import Process
+from dcnr.errors import Unreachable
 from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown
 from dcnr.orchestrator.standby.copy_age import CopyAge
+from dcnr.session.lineage import SUPERSEDED
 from tests.sim.standbys.loop import elapse
 from tests.sim.standbys.script import Script, run_standbys
 
@@ -29,6 +33,32 @@ def test_seeds_have_all_kinds_of_trouble_and_no_violation() -> None:
         assert result.ok, f"seed {seed}: {result.violation}"
         seen.update(result.stats)
     assert seen.keys() >= {"takeovers", "forks", "deleted stores", "queued withdrawals", "expiries", "refused keys"}
+
+
+@pytest.mark.parametrize("home", ["up", "orchestrator"])
+def test_the_old_founders_commands_name_the_new_store(
+    home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    marker, successors = tmp_path / "dcnr" / home / "store" / SUPERSEDED, []
+    marker.parent.mkdir(parents=True)
+
+    async def course(script: Script) -> None:
+        await script.start()
+        await elapse(6)
+        founder, _, successor = script.world.sites[:3]
+        script.world.stop(founder, "killed")
+        await elapse(6)
+        await script.try_takeover(successor)
+        await elapse(5)
+        script.world.launch(founder)
+        await elapse(30)
+        successors.append(successor.address)
+        marker.write_bytes(await founder.port.get(SUPERSEDED))
+
+    assert run_standbys(0, course=course).violation == ""
+    with pytest.raises(Unreachable, match=f"store is now at {successors[0]}. Run `dcnr invite` there"):
+        find_network(None)
 
 
 def test_the_later_of_two_takeovers_ends_although_it_dials_nobody_and_no_pnode_runs() -> None:

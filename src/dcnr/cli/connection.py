@@ -131,6 +131,7 @@ def find_network(given: str | None, name: str = "") -> str:
             raise UsageError(
                 f"file not found: {name}. If it is a name on a network, start that with `dcnr up` or give --network ADDR"
             )
+        _refuse_if_taken_over()
         if (state_folder() / "orchestrator" / "store").is_dir():
             raise Unreachable(
                 "no network is ready on this machine: start its `dcnr orchestrator` again, or name one with --network ADDR"
@@ -141,6 +142,16 @@ def find_network(given: str | None, name: str = "") -> str:
         )
     warn_of_several(running, "; --network ADDR chooses another one")
     return running[0].address
+
+
+def _refuse_if_taken_over() -> None:
+    """Raises :class:`Unreachable` with the new store's address if a standby has replaced the store in a default home."""
+    from dcnr.session.lineage import SUPERSEDED, takeover_reason
+
+    for home in ("up", "orchestrator"):
+        marker = state_folder() / home / "store" / SUPERSEDED
+        if marker.is_file() and (reason := takeover_reason(read_file(marker))):
+            raise Unreachable(reason)
 
 
 def standby_address(home: Path) -> str:

@@ -53,7 +53,7 @@ def invite(
         typer.Option(
             "--for",
             metavar="NAME",
-            help="Credit this person (`dcnr people list`) with the work of the machines that join.",
+            help="Credit this person with the work of the machines that join. `dcnr people add` comes first.",
         ),
     ] = "",
     network: NetworkOption = None,
@@ -69,9 +69,9 @@ def invite(
         try:
             if person:
                 net.tie_invite(person, created.invite)
-        except UnknownName:
+        except UnknownName as error:
             net.revoke_invite(created.invite, False)
-            raise
+            raise UnknownName(f"{error}. Add the person first:  dcnr people add {quote(person)}") from error
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
         warn_of(reachability_warnings(status := net.status()))
     standbys = [address for standby in status.standbys for address in standby.direct]

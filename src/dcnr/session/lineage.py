@@ -72,6 +72,14 @@ def stores_in(statement: bytes, community: str) -> tuple[str, ...]:
         return ()
 
 
+def takeover_reason(marker: bytes) -> str:
+    """Returns what the marker :data:`SUPERSEDED` says about a standby's takeover; '' = a mirror has replaced the store."""
+    try:
+        return str(json.loads(marker)["reason"])
+    except (ValueError, TypeError, KeyError):
+        return ""
+
+
 def refusal(store: str, mirror: str) -> str:
     """Returns the error message for a store that must not be written any more, because its mirror has replaced it."""
     other = mirror or "MIRROR"

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId
 from dcnr.machine import Exit
-from dcnr.membership.identity import is_signed, sign
+from dcnr.membership.identity import is_signed, peer_of, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
@@ -68,8 +68,19 @@ class Succession:
         ):
             self.end(
                 f"store {self._store} is not written any more, because a standby has taken over, by {version} of the charter. "
-                "`dcnr join INVITE` and `dcnr standby INVITE`, with a new home, let this machine take part again"
+                + self._directions(version.charter.orchestrators)
             )
+
+    def _directions(self, successors: tuple[str, ...]) -> str:
+        """Tells the user of a replaced store where the new one is, and how to take part again. ``successors``: its orchestrators' keys."""
+        peers = {peer_of(bytes.fromhex(key)) for key in successors}
+        addresses = ",".join(each for one in self._effects.standbys if one.peer in peers for each in one.direct)
+        place = f"at {addresses}" if addresses else "on that standby's machine"
+        return (
+            f"The community's store is now {place}. Run `dcnr invite` there, because older invites may only name this store. "
+            "With the new invite, `dcnr join INVITE` or `dcnr standby INVITE --home NEW_FOLDER` lets this machine take part again, "
+            "and other commands take it as --network INVITE"
+        )
 
     def tell_standbys(self) -> None:
         """Sends the charters to the linked standbys after a takeover. One may have taken over too, and only a link's dialer sees charters."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -13,7 +12,7 @@ from dcnr.errors import Refused, StoreError
 from dcnr.ids import PeerId
 from dcnr.machine import Event
 from dcnr.runtime.ports import Store
-from dcnr.session.lineage import SUPERSEDED, Lineage, refusal
+from dcnr.session.lineage import SUPERSEDED, Lineage, refusal, takeover_reason
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.mirror.mirror import Mirror, OpenStore
@@ -24,9 +23,7 @@ async def refuse_if_continued(store: Store, open: OpenStore, limits: Limits) -> 
     """Raises :class:`Refused` if the store's mirror was promoted in its place. Returns whether it is certain that it was not."""
     url, stores = await markers.mirror_of(store), await markers.stores_of(store)
     if (note := await read(store, SUPERSEDED)) is not None:
-        with suppress(ValueError, TypeError, KeyError):
-            raise Refused(json.loads(note)["reason"])
-        raise Refused(refusal(store.url, url))
+        raise Refused(takeover_reason(note) or refusal(store.url, url))
     if not url:
         return True
     try:
