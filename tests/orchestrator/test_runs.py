@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import json
+import weakref
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +15,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_prefix, manifest_key, object_key, record_key
 from dcnr.session.recipe import Constant, Recipe
+from tests.orchestrator.test_peer_snapshots import OFTEN, owner_at
 from tests.orchestrator.test_succession import LEASE_S, a_stage, ask, entries, info, kinds, machine, session_of
 from tests.scenarios.stage import Stage
 
@@ -164,6 +167,19 @@ def test_a_deleted_session_leaves_its_log() -> None:
         assert listed.sessions == ()
         (refusal,) = ask(stage, orchestrator, m.ControlSession(session=session, action="resume"), for_s=5.0)
         assert refusal.kind == "UnknownName"
+
+
+@pytest.mark.parametrize("gradient_bits", [0, 8])
+@pytest.mark.parametrize("certified", [None, 2])
+def test_a_deleted_session_is_freed_although_its_timers_were_pending(gradient_bits, certified) -> None:
+    recipe = replace(RECIPE, steps=12, checkpoint_every=6, gradient_bits=gradient_bits)
+    stage = Stage(pnodes=3, recipe=recipe, limits=OFTEN, certified=certified)
+    stage.run_to_end()
+    owner_at(stage).placing.readmit_later()
+    owner = weakref.ref(owner_at(stage))
+    delete(stage)
+    gc.collect()
+    assert owner() is None
 
 
 def test_an_orchestrator_that_has_not_read_on_does_not_continue_a_deleted_session() -> None:

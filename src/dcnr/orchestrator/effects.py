@@ -94,7 +94,8 @@ class Effects:
         self._nonces = 0
         self._events = 0
         self._pending: dict[int, Callable[[Any], None]] = {}
-        self._timers: list[tuple[float, int, Callable[[], None]]] = []
+        self._timers: list[tuple[float, int, Callable[[], None], SessionId | None]] = []
+        """Heap of the timers: due time, a number that breaks ties, callback, and the session that the timer belongs to."""
 
     @property
     def verify(self) -> Verify:
@@ -203,12 +204,18 @@ class Effects:
     def pause(self, delay_s: float) -> Sleep:
         return Sleep(lambda then: self.after(delay_s, lambda: then(None)))
 
-    def after(self, delay_s: float, then: Callable[[], None]) -> None:
+    def after(self, delay_s: float, then: Callable[[], None], session: SessionId | None = None) -> None:
+        """Calls ``then`` after ``delay_s``. A long timer names its ``session``, because its callback keeps that session in memory."""
         self._last_id += 1
         at = self.now + delay_s
         if delay_s > 0 and at == self.now:  # Rounding must not stop the time for a timer that sets itself again.
             at = math.nextafter(self.now, math.inf)
-        heapq.heappush(self._timers, (at, self._last_id, then))
+        heapq.heappush(self._timers, (at, self._last_id, then, session))
+
+    def cancel_timers(self, session: SessionId) -> None:
+        """Cancels the timers that name ``session``."""
+        self._timers = [timer for timer in self._timers if timer[3] != session]
+        heapq.heapify(self._timers)
 
     def run_timers(self) -> None:
         while self._timers and self._timers[0][0] <= self.now:
@@ -234,7 +241,7 @@ class Effects:
     def shift(self, gap_s: float) -> None:
         """Postpones all timers and PNode liveness deadlines by the time for which this process was paused."""
         self._paused_s += gap_s
-        self._timers = [(at + gap_s, number, then) for at, number, then in self._timers]
+        self._timers = [(at + gap_s, number, then, session) for at, number, then, session in self._timers]
         for node in self.nodes.values():
             node.pulse.shift(gap_s, self.now)
 

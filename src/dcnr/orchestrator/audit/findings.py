@@ -189,7 +189,7 @@ class AuditFindings:
             self._gone -= 1
 
         self._gone += 1
-        self._effects.after(self._effects.limits.quarantine_first_s, over)
+        self._effects.after(self._effects.limits.quarantine_first_s, over, self._context.id)
         reason = f"the states from before it were lost, so nobody can check what PNode {peer[:12]} has computed"
         base, first = RestorePoint(step=interval.base.step, states={}), interval.first
         return WrongResult(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)

@@ -237,7 +237,7 @@ class DataParallel(Strategy):
 
         if not contributor.retry_scheduled:
             contributor.retry_scheduled = True
-            effects.after(effects.limits.recover_wait_s, retry)
+            effects.after(effects.limits.recover_wait_s, retry, self._session.id)
 
     def intercepts(self, peer: PeerId, report: m.Message) -> bool:
         # If the cause of an updater's failure is in the session, the other updater fails too.

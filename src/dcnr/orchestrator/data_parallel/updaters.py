@@ -143,7 +143,7 @@ class UpdaterFailover:
             if session.steps is not None and (self._lagging(), session.steps.done_step) == awaited:
                 self.give_up(peer, f"the session has waited {patience_s:.0f} s for it")
 
-        effects.after(patience_s, over)
+        effects.after(patience_s, over, session.id)
 
 
 def updater_progress(adoption: Adoption, committed_step: int) -> HostProgress | None:

@@ -221,6 +221,7 @@ class Sessions:
         """Drops a session whose log ``state`` says deleted, and prepares the ``Withdraw`` for PNodes that still have it."""
         self.owners.pop(session, None)
         self._effects.nodes.computed_for.pop(session, None)
+        self._effects.cancel_timers(session)
         self.deleted[session] = m.Withdraw(
             session=session,
             epoch=state.epoch,

@@ -222,8 +222,8 @@ class Placing:
                 session.strategy.invite(peer)
             self.place_if_waiting()
 
-        session.effects.after(limits.quarantine_first_s, readmit)
-        session.effects.after(limits.pair_memory_s, self.place_if_waiting)
+        session.effects.after(limits.quarantine_first_s, readmit, session.id)
+        session.effects.after(limits.pair_memory_s, self.place_if_waiting, session.id)
 
     def leaving(self) -> list[PeerId]:
         """The session's hosts that are connected but must hand over their VNodes, for example because they shut down or are quarantined."""

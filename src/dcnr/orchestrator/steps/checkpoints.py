@@ -232,7 +232,7 @@ class Checkpoints(Snapshots[Checkpoint]):
                 if self._log.state.instance == instance:
                     self._keep_last()
 
-            self._effects.after(self._pause_s, again)
+            self._effects.after(self._pause_s, again, self._id)
         self._owner.advance()
 
     def _keep_last(self) -> None:

@@ -273,7 +273,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
                 self.release()
                 self._owner.advance()
 
-        self._effects.after(self.stop_s, give_up_move)
+        self._effects.after(self.stop_s, give_up_move, self._id)
 
     # --- taking one -----------------------------------------------------------------------------------------
 
@@ -306,7 +306,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
                     f"it was not complete in time: {', '.join(sorted(missing)) or 'its step was not done'}", missing
                 )
 
-        self._effects.after(self._patience_s(snapshot), give_up)
+        self._effects.after(self._patience_s(snapshot), give_up, self._id)
         return True
 
     def _patience_s(self, snapshot: PeerSnapshot) -> float:

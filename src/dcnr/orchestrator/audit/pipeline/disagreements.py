@@ -63,7 +63,7 @@ class Disagreements:
         """Decides a disagreement about ``step``. Returns the twin, if it is wrong and the session continues without it, or :data:`RETURNS`.
         ``patience_s``: how long other hosts may take to sign what they have sent to the two."""
         placement, until = self._placement, Instant(self._effects.awake + patience_s)
-        self._effects.after(patience_s, self.wake_up)
+        self._effects.after(patience_s, self.wake_up, self._context.id)
         while placement == self._placement:
             decision = await self._decide(host, twin, step, is_last=self._effects.reached(until))
             if decision is not None:

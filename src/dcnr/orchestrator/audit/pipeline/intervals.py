@@ -164,7 +164,7 @@ class Intervals:
     def _add(self, interval: Interval) -> None:
         interval.obstacle = self._obstacle(interval, interval.kept.step)
         self._waiting.append(interval)
-        self._effects.after(self._effects.limits.receipt_patience_s, self._added)
+        self._effects.after(self._effects.limits.receipt_patience_s, self._added, self._context.id)
         self._added()
 
     def _neighbours(self, spots: Mapping[PeerId, Spot]) -> dict[PeerId, m.Neighbour]:

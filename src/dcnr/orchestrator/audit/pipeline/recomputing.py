@@ -105,7 +105,7 @@ class Recomputation:
             )
             self._end(AuditorOutcome(auditor=self.auditor, reason=reason, late=True))
         else:
-            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._check_timeout)
+            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._check_timeout, self.id)
 
     @property
     def session(self) -> SessionId:
@@ -123,6 +123,7 @@ class Recomputation:
         if self._doubted:
             outcome = replace(outcome, audit=self.id, stored=self._stored)
         self._over = True
+        self._effects.cancel_timers(self.id)
         before = Instance(self._audit.interval.instance + 1)
         self._effects.send(self.auditor, m.Withdraw(session=self.id, epoch=Epoch(0), before=before))
         self._then(outcome)
