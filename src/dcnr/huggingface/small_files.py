@@ -122,7 +122,7 @@ def check_tokenizer_format(folder: Path) -> None:
             "import sys, transformers; transformers.AutoTokenizer.from_pretrained(sys.argv[1])"
             ".backend_tokenizer.save(sys.argv[2])"
         )
-        convert = command_line(sys.executable, "-c", program, str(folder), str(folder / TOKENIZER))
+        convert = command_line(sys.executable, "-P", "-c", program, str(folder), str(folder / TOKENIZER))
         raise InvalidData(
             f"{folder}: found a tokenizer only as {' and '.join(others)}, expected {TOKENIZER}. Convert it, then import the model "
             f"again: {pip_command('transformers', 'sentencepiece', 'protobuf')}; {convert}"
