@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 import torch
 
-from dcnr.compute import environment
 from dcnr.compute.backend import TorchBackend, from_array, view
 from dcnr.compute.executor import TorchExecutor
 from dcnr.compute.tensors import dtype_name
@@ -24,6 +23,7 @@ from dcnr.model.node_type import NodeType
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.types import CATALOGUE
 from dcnr.oracle import StepResult, Trainer
+from dcnr.platform import allocator
 from dcnr.pnode.tasks import Backward, Forward, ForwardDone, Load, Snapshot, Summarize, Update
 from dcnr.session.recipe import AdamW, Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.session.rows import microbatch_rows
@@ -273,7 +273,7 @@ def test_a_step_replayed_from_a_snapshot_has_the_same_bits() -> None:
 
 def test_the_gaps_between_new_states_are_returned_once(monkeypatch: pytest.MonkeyPatch) -> None:
     returned: list[None] = []
-    monkeypatch.setattr(environment, "return_freed_memory", lambda: returned.append(None))
+    monkeypatch.setattr(allocator, "return_freed_memory", lambda: returned.append(None))
     network = analyse(gpt())
     hosts = Hosts(network, Recipe(steps=3, batch_size=8), token_rows(), placements(network)["halves"])
     hosts.step(1)

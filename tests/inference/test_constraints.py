@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.compute.environment import return_freed_memory
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.inference.constraints import matcher
@@ -23,6 +22,7 @@ from dcnr.inference.validation import check
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt
+from dcnr.platform.allocator import return_freed_memory
 from dcnr.protocol.inference import CONSTRAINTS
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from dcnr.trust.responses import ResponseReceipt, first_wrong

@@ -6,7 +6,6 @@ settings, also read at import, pin every library to its AVX2 code, whatever the 
 
 from __future__ import annotations
 
-import ctypes
 import os
 import platform
 import sys
@@ -15,6 +14,7 @@ from typing import Final
 
 from dcnr.errors import UsageError
 from dcnr.installation import explaining_torch, has_torch
+from dcnr.platform import allocator
 
 _PORTABLE: Final = {
     "ATEN_CPU_CAPABILITY": "avx2",
@@ -27,11 +27,6 @@ _PORTABLE: Final = {
 FIRST_PORTABLE: Final = "portable-1"
 """Name of revision 1 of the portable kernels, in which sessions of version 0.2 continue."""
 _X86_64: Final = ("x86_64", "AMD64")
-_M_TRIM_THRESHOLD = -1
-_M_TOP_PAD = -2
-_M_MMAP_MAX = -4
-_M_ARENA_MAX = -8
-"""Parameters of glibc's ``mallopt`` (malloc.h)."""
 
 
 def variables(threads: int, portable: bool = False) -> dict[str, str]:
@@ -90,7 +85,7 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
         from dcnr.compute.portable import install
 
         install()
-    keep_freed_memory()
+    allocator.keep_freed_memory()
 
 
 def supports_portable() -> bool:
@@ -128,7 +123,7 @@ def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...],
     from dcnr.compute.numeric_class import measure
 
     name = measure(threads, portable)
-    return_freed_memory()
+    allocator.return_freed_memory()
     return name
 
 
@@ -142,29 +137,3 @@ def _expect_portable(required: dict[str, str]) -> None:
             f"{' and '.join(loaded)} had been imported before the portable settings stood in the environment, which are read "
             "only then: start a new process"
         )
-
-
-def keep_freed_memory() -> None:
-    """Make glibc reuse freed tensors instead of returning them to the kernel (measured: page faults cost up to a tenth).
-
-    Other C libraries are not changed. This cannot change a bit. Threads that have allocated before keep a heap of
-    their own: a process that starts some before :func:`prepare` calls this first.
-    """
-    if not _has_glibc():
-        return
-    mallopt = ctypes.CDLL(None).mallopt
-    mallopt(_M_ARENA_MAX, 1)
-    mallopt(_M_MMAP_MAX, 0)
-    mallopt(_M_TRIM_THRESHOLD, 1 << 30)
-    mallopt(_M_TOP_PAD, 16 << 20)
-
-
-def return_freed_memory() -> None:
-    """Return free memory to the operating system after a session, so that an idle PNode does not occupy it (glibc only)."""
-    if _has_glibc():
-        ctypes.CDLL(None).malloc_trim(0)
-
-
-def _has_glibc() -> bool:
-    # On other systems, `libc_ver` searches the interpreter's file for the name of a library.
-    return sys.platform == "linux" and platform.libc_ver()[0] == "glibc"

@@ -12,7 +12,6 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dcnr.compute import environment
 from dcnr.compute.deviation import deviation
 from dcnr.compute.engine import Engines, load_state, no_engines, program_of
 from dcnr.compute.gradients import Gradients
@@ -22,6 +21,7 @@ from dcnr.compute.tensors import Tensor, dtype_name, to_array, view
 from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.machine import TensorRef
 from dcnr.model.network import Network, Segment
+from dcnr.platform import allocator
 from dcnr.pnode import tasks as t
 from dcnr.protocol.messages import MetricValue
 from dcnr.runtime.ports import TensorBackend, TensorTable
@@ -102,7 +102,7 @@ class TorchExecutor:
         if self._loaded:
             # Making states leaves gaps between them, which no later tensor fills completely.
             self._loaded = False
-            environment.return_freed_memory()
+            allocator.return_freed_memory()
         measures = tuple(
             TensorMeasure(norm=_norm(tensor), direction=_direction(tensor)) for tensor in self._tensors(task.measured)
         )

@@ -18,7 +18,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
-from dcnr.platform import processes
+from dcnr.platform import allocator, processes
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
 if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 3:
@@ -153,11 +153,10 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 
 def main() -> int:
     threads, kernels, home, *further = sys.argv[1:]
-    from dcnr.compute import environment
     from dcnr.model.io import node_packages
 
     if not (int8 := kernels == INT8):
-        environment.keep_freed_memory()  # Before the first thread starts.
+        allocator.keep_freed_memory()  # Before the first thread starts.
     pipes = open_pipes()
     backend, gpu = (None, None) if int8 else _load_torch(kernels, Path(home), further)
     from dcnr.compute.data_parallel.executor import ModelExecutor

@@ -12,11 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
-from dcnr.compute import environment
 from dcnr.errors import UsageError
 from dcnr.installation import has_torch, require_torch, torch_command
 from dcnr.membership.invite import Invite
-from dcnr.platform import processes
+from dcnr.platform import allocator, processes
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import measure_capabilities
 from dcnr.roles.gpu import check_device
@@ -57,7 +56,7 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
     addresses = _listen_addresses(options)
     # Without the cache, compiling takes a third of the start of every worker process.
     os.environ.setdefault(KERNEL_CACHE, str(options.home.absolute() / KERNELS))
-    environment.keep_freed_memory()  # Before any thread is started, so that all share one heap.
+    allocator.keep_freed_memory()  # Before any thread is started, so that all share one heap.
     with process_in(options.home, quiet=tell is not None) as (folder, sink):
         if options.invite is not None and not supervised():
             from dcnr.roles.joining import join_first

@@ -18,7 +18,6 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from dcnr.compute import environment
 from dcnr.compute.executor import TorchExecutor, tensor_backend
 from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
@@ -31,7 +30,7 @@ from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, 
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.model.weight_formats import GGUF_FORMAT
-from dcnr.platform import processes
+from dcnr.platform import allocator, processes
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.audit.misbehaving import announced
 from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
@@ -197,7 +196,7 @@ class PNodeProcess:
                     transfer=transfer,
                     get_piece=service.get_piece,
                     admit=self.snapshots.admit,
-                    return_memory=environment.return_freed_memory,
+                    return_memory=allocator.return_freed_memory,
                     register=self._register,
                 )
                 code = await driver.run(machine, ports)
@@ -426,7 +425,7 @@ class PNodeProcess:
             if not (working := self.activity().working):
                 if worked:
                     gc.collect()
-                await asyncio.to_thread(environment.return_freed_memory)
+                await asyncio.to_thread(allocator.return_freed_memory)
             worked = working
 
     async def _announce_when_joined(self) -> None:

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.platform import processes
+from dcnr.platform import allocator, processes
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
 if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 3:
@@ -58,7 +58,6 @@ def main() -> int:
 
 
 def _serve(pipes: Pipes) -> None:
-    from dcnr.compute import environment
     from dcnr.inference.loop import EngineLoop, run_later_stage
     from dcnr.inference.model_runner import load
     from dcnr.kernels.target import cache_in
@@ -80,7 +79,7 @@ def _serve(pipes: Pipes) -> None:
     if backend.fallback:
         logger.warning("the native kernels are not used: %s; %s", backend.fallback, FALLBACK)
     runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
-    environment.return_freed_memory()
+    allocator.return_freed_memory()
     if runner.stage:
         run_later_stage(runner, pipes)
     else:

@@ -32,6 +32,7 @@ from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.network import Segment
+from dcnr.platform import allocator
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Objects, TensorTable
 
@@ -101,7 +102,7 @@ class ModelExecutor:
             self._model = None
             if self._offload is not None:
                 self._release_gpu(task, self._offload)
-            environment.return_freed_memory()
+            allocator.return_freed_memory()
         if isinstance(task, t.Close):
             return t.Closed()
         if isinstance(task, t.Open):
@@ -115,7 +116,7 @@ class ModelExecutor:
                 from dcnr.compute.gpu.offload import Offload
 
                 self._offload = Offload(self._gpu, task)
-            environment.return_freed_memory()
+            allocator.return_freed_memory()
             version = self._model.version()
             earlier = self._model.version(self._model.delay) if self._model.delay else version
             seconds = time.perf_counter() - begun

@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from dcnr.compute import environment
 from dcnr.compute.data_parallel.parcels import packed, unpacked
 from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.whole_model import WholeModel
@@ -21,6 +20,7 @@ from dcnr.compute.engine import Engines, no_engines
 from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
+from dcnr.platform import allocator
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Parcel
 from dcnr.session.record import Record
@@ -104,7 +104,7 @@ class PartitionServer:
         if held is not None:
             held[1].stop(None)
             del held
-            environment.return_freed_memory()
+            allocator.return_freed_memory()
             self._tell("this machine has given up its VNodes")
 
 

@@ -9,9 +9,9 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from dcnr.compute.environment import return_freed_memory
 from dcnr.devtools.bench.processes import peak_bytes, prepare_baseline, replies
 from dcnr.model.lora import LoRA
+from dcnr.platform.allocator import return_freed_memory
 from dcnr.session.dataset import IGNORED_TARGET
 from dcnr.system.memory import available_bytes
 

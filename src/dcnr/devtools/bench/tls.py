@@ -23,11 +23,11 @@ import numpy as np
 
 from dcnr.cli.show.output import say
 from dcnr.client.blocking import Client, Run
-from dcnr.compute import environment
 from dcnr.config import LIMITS
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, short_figure, steps_done, train_gpt
 from dcnr.devtools.bench.link import LinkEnd
 from dcnr.membership.identity import peer_of
+from dcnr.platform import allocator
 from dcnr.protocol.messages import Heartbeat
 from dcnr.roles.joining import open_community, record_of
 from dcnr.runtime.keys import open_certificate, open_key
@@ -52,7 +52,7 @@ JOIN_GOAL_S = 60.0
 
 
 def measure(rounds: int) -> list[Figure]:
-    environment.keep_freed_memory()  # As PNodes do.
+    allocator.keep_freed_memory()  # As PNodes do.
     pairs = _throughputs(TRANSFERS * rounds)
     shares = [link / bare for link, bare in pairs]
     speeds = _training(rounds)
@@ -158,7 +158,7 @@ async def _stream(folder: Path, address: str) -> AsyncIterator[Callable[[], Awai
 
 
 def _receive(folder: str) -> None:
-    environment.keep_freed_memory()
+    allocator.keep_freed_memory()
     asyncio.run(_far_end(Path(folder)))
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Executor, Future
 from weakref import WeakSet
 
-from dcnr.compute.environment import return_freed_memory
 from dcnr.config import LIMITS
 from dcnr.inference.constraints.matcher import Grammar
+from dcnr.platform.allocator import return_freed_memory
 
 _GROWN_SHARE = 0.25
 """Share of the memory by which a grammar may grow before new requests compile it again. Its completions share a lexer, which only grows."""
