@@ -11,6 +11,12 @@ _M_ARENA_MAX = -8
 """Parameters of glibc's ``mallopt`` (malloc.h)."""
 
 
+def use_one_arena() -> None:
+    """Make threads that have not allocated yet share the existing arenas. ``malloc_trim`` cannot shrink the arena of a thread."""
+    if _has_glibc():
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
 def keep_freed_memory() -> None:
     """Make glibc reuse freed tensors instead of returning them to the kernel (measured: page faults cost up to a tenth).
 
@@ -19,15 +25,15 @@ def keep_freed_memory() -> None:
     """
     if not _has_glibc():
         return
+    use_one_arena()
     mallopt = ctypes.CDLL(None).mallopt
-    mallopt(_M_ARENA_MAX, 1)
     mallopt(_M_MMAP_MAX, 0)
     mallopt(_M_TRIM_THRESHOLD, 1 << 30)
     mallopt(_M_TOP_PAD, 16 << 20)
 
 
 def return_freed_memory() -> None:
-    """Return free memory to the operating system after a session, so that an idle PNode does not occupy it (glibc only)."""
+    """Return free memory to the operating system, so that an idle process does not occupy it."""
     if _has_glibc():
         ctypes.CDLL(None).malloc_trim(0)
 

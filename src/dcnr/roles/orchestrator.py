@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 from dcnr.config import LIMITS
 from dcnr.errors import NotFound, Unavailable, UsageError
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
+from dcnr.roles import flat_memory
 from dcnr.roles.process import (
     announce_ready,
     end_process,
@@ -88,7 +89,7 @@ def run_orchestrator(options: OrchestratorOptions) -> NoReturn:
             "0.0.0.0:50050, and cannot be combined with --insecure"
         )
     with process_in(options.home) as (folder, sink):
-        code = asyncio.run(serve_store(options, folder, sink))
+        code = flat_memory.run(serve_store(options, folder, sink))
     # Do not exit normally: the interpreter would wait for calls to a store that does not answer.
     end_process(code)
 

@@ -17,6 +17,7 @@ from dcnr.errors import DCNRError, Refused, UsageError
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.platform import processes
 from dcnr.protocol.messages import Message
+from dcnr.roles import flat_memory
 from dcnr.roles.client import TOOLKIT, NumpyDataClient
 from dcnr.roles.gateway import serve_gateway
 from dcnr.roles.joining import open_community
@@ -42,7 +43,7 @@ _RETRY_S = 2.0
 def run_standby(options: StandbyOptions) -> NoReturn:
     """Runs a standby until it gets a signal, then exits the process. Raises :class:`~dcnr.errors.DCNRError` if it cannot start."""
     with process_in(options.home, quiet=True) as (folder, sink), listening(options.gateway.listen) as listener:
-        code = asyncio.run(_Lifetime(options, folder, sink, listener).run())
+        code = flat_memory.run(_Lifetime(options, folder, sink, listener).run())
     end_process(code)
 
 
