@@ -194,14 +194,55 @@ async def test_the_queue_is_shared_by_weight_and_nobody_starves():
     assert await order_of(("x", 1), ("a", 1), ("a", 1), *[("w", 4)] * 9) == "wwwawwwwaww"
 
 
+@pytest.mark.parametrize(
+    ("others", "started"),
+    [
+        ([("b", 1)], "b"),
+        ([("b", 1)] * 9, "bbb"),
+        ([("b", 1), *[("c", 1)] * 9], "bcc"),
+        ([("w", 4)] * 9, "wwww"),
+        ([(name, 1) for name in "bcdefghi"], "bcdef"),
+    ],
+)
+async def test_others_start_with_their_shares_although_one_person_holds_all_slots(others, started):
+    queue, running, end = FairQueue(6), [], asyncio.Event()
+
+    async def complete(person, weight):
+        async with queue.slot(person, 1 / weight, weight):
+            running.append(person)
+            await end.wait()
+
+    async with asyncio.TaskGroup() as tasks:
+        for request in [("a", 1)] * 12 + others:
+            tasks.create_task(complete(*request))
+        await asyncio.sleep(0)
+        end.set()
+        assert "".join(running) == "a" * 6 + started
+    assert (len(running), queue.waiting) == (12 + len(others), 0)
+
+
+async def test_a_person_generates_one_pair_at_a_time():
+    model = Model(go_on=asyncio.Event())
+    async with gateway(model) as call:
+        calls = [asyncio.create_task(call("/api/v1/vote/pair", {"question": "Ana?"})) for _ in range(3)]
+        await model.computes(2)
+        calls.append(asyncio.create_task(call("/v1/chat/completions", CHAT | {"seed": 5}, BEN)))
+        while not any(one["seed"] == 5 for one in model.asked):
+            await call("/v1/models", key="operator")
+        asked = len(model.asked)
+        model.go_on.set()
+        assert [status for status, _ in await asyncio.gather(*calls)] == [200] * 4
+    assert (asked, len(model.asked)) == (3, 7)
+
+
 async def test_people_wait_in_the_queue_with_prefix_caches_of_their_own():
     model = Model(go_on=asyncio.Event())
     async with gateway(model, max_num_seqs=1) as call:
         calls = [asyncio.create_task(call("/v1/chat/completions", CHAT | {"n": 3}))]
         await model.computes(2)
         calls.append(asyncio.create_task(call("/v1/chat/completions", CHAT, BEN)))
-        while json.loads((await call("/api/v1/serving", key="operator"))[1])["queue"] < 2:
-            pass
+        await model.computes(3)
+        assert json.loads((await call("/api/v1/serving", key="operator"))[1])["queue"] == 1
         model.go_on.set()
         await asyncio.gather(*calls)
     salts = [one["cache_salt"] for one in model.asked]

@@ -205,3 +205,50 @@ def test_prompt_logprobs_take_few_rows_with_logits_in_a_step():
         wanted += [row.seq for row in step.logits]
         scheduler.postprocess(step, [])
     assert [wanted.count(seq) for seq in sequences] == [99, 99, 10]
+
+
+def running_salts(model):
+    return "".join(sorted(seq.cache_salt for seq in model.scheduler.running))
+
+
+def test_a_tenant_that_came_first_keeps_only_its_share_while_others_wait():
+    model = Model(blocks=100, slots=6, max_num_seqs=6)
+
+    def add(salt, count, length):
+        return [model.scheduler.add([ord(salt), n], length, cache_salt=salt) for n in range(count)]
+
+    seqs = add("a", 12, 60)
+    model.step()
+    assert running_salts(model) == "aaaaaa"
+    for salt, count, length, shares in [("b", 1, 20, "aaaaab"), ("c", 9, 20, "aaabcc"), ("d", 1, 20, "aabccd")]:
+        seqs += add(salt, count, length)
+        for _ in range(3):
+            model.step()
+            assert running_salts(model) == shares
+    model.finish()
+    assert all(seq.token_ids == alone(seq.token_ids[:2], seq.max_len, stop=None) for seq in seqs)
+
+
+def test_a_tenant_that_fills_the_kv_cache_makes_room_for_another_and_is_preempted_first():
+    model = Model(blocks=12, slots=6, max_num_seqs=6)
+    for number in range(6):
+        model.scheduler.add([number] * 17, 80, cache_salt="a")
+    model.step()
+    assert running_salts(model) == "aaa"
+    other = model.scheduler.add([9] * 17, 40, cache_salt="b")
+    while other not in model.step():
+        assert other in model.scheduler.running
+
+
+@settings(max_examples=100)
+@given(QUESTIONS, st.integers(13, 30), st.sampled_from([0, 6]), st.randoms(use_true_random=False))
+def test_preemption_for_other_tenants_changes_no_token(questions, blocks, snapshots, random):
+    model, asked = Model(blocks=blocks, snapshots=snapshots), []
+    for tokens, size, more, scored, pause, _ in questions:
+        prompt, length = (tokens * size)[:size], size + max(more, 1)
+        seq = model.scheduler.add(prompt, length, logits_from=scored or None, cache_salt=random.choice("aaabc"))
+        asked.append((seq, alone(prompt, length, stop=None)))
+        for _ in range(pause):
+            model.step()
+    model.finish()
+    assert all(seq.token_ids == expected for seq, expected in asked)

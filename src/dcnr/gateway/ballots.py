@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -122,6 +123,8 @@ async def _prompts(
 def routes() -> list[Route]:
     pairs: dict[str, dict[str, m.CastBallot]] = {}
     """Each person's newest ballots by receipt, complete except for key and pick."""
+    drawing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+    """Lets each person generate one pair at a time. Each answer has a salt of its own, so a replica gives it a share of its own."""
 
     def caller_of(request: Request) -> Caller:
         caller: Caller = request.state.caller or Caller(person=OWNER, key="")
@@ -161,7 +164,7 @@ def routes() -> list[Route]:
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)
-        async with people_of(request).slot(caller, models[1], len(models)):
+        async with drawing[caller.person], people_of(request).slot(caller, models[1], len(models)):
             answers = await answer_pair(
                 models, prompts, gateway.limits.ballot_tokens, gateway.limits.ballot_reasoning_tokens
             )

@@ -1,34 +1,69 @@
-"""Weighted fair queuing of people's completions (self-clocked: Golestani, 1994).
+"""Weighted fair queuing of people's completions.
 
-A waiting completion has a virtual finish time, which is fixed when it arrives and lies further ahead the more its person has asked for. The
-earliest one runs next. Later arrivals get later times, so nobody starves.
+The slots are divided by weighted max-min fairness. A completion within its person's share starts at once, even if others hold more than
+their share: the replica's scheduler then preempts those (:mod:`dcnr.inference.scheduler`).
+
+Among equal claims, as when there are more people than slots, the earliest virtual finish time wins (self-clocked fair queuing: Golestani,
+1994). It is fixed when a completion arrives, and lies further ahead the more its person has asked for. Later arrivals get later times, so
+nobody starves.
 """
 
 from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator
+import math
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
-from itertools import count
+from dataclasses import dataclass, field
+from itertools import count, islice
+from typing import NamedTuple
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Completion:
+    finish: float
+    """Virtual finish time of the completion."""
+    arrival: int
+    admitted: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class _Claim(NamedTuple):
+    """A completion's claim to a slot. The smallest claims get the slots."""
+
+    ahead: float
+    """Number of the person's earlier completions, divided by the person's weight."""
+    finish: float
+    arrival: int
+    completion: _Completion
+
+
+@dataclass(slots=True, kw_only=True)
+class _Person:
+    weight: float
+    completions: list[_Completion] = field(default_factory=list)
+    """The person's running completions and then the waiting ones, each in the order of their arrival."""
+
+    def claims(self) -> Iterator[_Claim]:
+        for ahead, each in enumerate(self.completions):
+            finish = -math.inf if each.admitted.is_set() else each.finish
+            yield _Claim(ahead / self.weight, finish, each.arrival, each)
 
 
 class FairQueue:
-    """Lets ``slots`` completions run at once, and orders the others."""
+    """Shares ``slots`` running completions among people, and orders the others."""
 
     def __init__(self, slots: int) -> None:
         self.slots = slots
-        self._running = 0
+        self.waiting = 0
+        """Number of completions that have not been admitted yet."""
         self._now = 0.0
         """Virtual time: the finish time of the completion that was admitted last."""
         self._finish: dict[str, float] = {}
         """Virtual time up to which each person has been served or is queued."""
-        self._waiting: list[tuple[float, int, asyncio.Future[None]]] = []
+        self._people: dict[str, _Person] = {}
+        """The people with running or waiting completions."""
         self._arrivals = count()
-
-    @property
-    def waiting(self) -> int:
-        return len(self._waiting)
 
     def charge(self, person: str, cost: float) -> float:
         """Adds to what a person has used, in completions divided by the person's weight. Returns the person's new finish time."""
@@ -36,28 +71,32 @@ class FairQueue:
         return self._finish[person]
 
     @asynccontextmanager
-    async def slot(self, person: str, cost: float) -> AsyncIterator[None]:
-        """Waits for a free slot, and holds it during the block."""
-        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, entry := (self.charge(person, cost), next(self._arrivals), admitted))
+    async def slot(self, person: str, cost: float, weight: float = 1.0) -> AsyncIterator[None]:
+        """Waits for a slot, and holds it during the block. ``cost``: as in :meth:`charge`."""
+        completion = _Completion(finish=self.charge(person, cost), arrival=next(self._arrivals))
+        own = self._people.setdefault(person, _Person(weight=weight)).completions
+        own.append(completion)
+        self.waiting += 1
         self._admit()
         try:
-            await admitted
+            await completion.admitted.wait()
             yield
         finally:
-            if not admitted.cancelled():
-                self._running -= 1
-            elif entry in self._waiting:
-                self._waiting.remove(entry)
-                heapq.heapify(self._waiting)
+            own.remove(completion)
+            if not own:
+                del self._people[person]
+            if not completion.admitted.is_set():
+                self.waiting -= 1
                 self.charge(person, -cost)
             self._admit()
 
     def _admit(self) -> None:
-        if self._running < self.slots and len(self._waiting) <= 1:
+        """Starts the waiting completions that are within their people's shares."""
+        claims = heapq.merge(*(person.claims() for person in self._people.values()))
+        for *_, completion in list(islice(claims, self.slots)):
+            if not completion.admitted.is_set():
+                self._now = max(self._now, completion.finish)
+                self.waiting -= 1
+                completion.admitted.set()
+        if not self.waiting:
             self._finish.clear()  # What was used while nobody had to wait is not held against anybody.
-        while self._waiting and self._running < self.slots:
-            finish, _, admitted = heapq.heappop(self._waiting)
-            if not admitted.cancelled():
-                self._now, self._running = max(self._now, finish), self._running + 1
-                admitted.set_result(None)

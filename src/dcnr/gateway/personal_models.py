@@ -41,7 +41,7 @@ class People:
     def slot(self, caller: Caller, model: TextModel, completions: int = 1) -> AbstractAsyncContextManager[None]:
         """Waits for the person's turn. One completion more runs than the replicas decode, so that the orchestrator sees a queue and adds one."""
         self.queue.slots = max(model.serving.replicas, 1) * self._limits.max_num_seqs + 1
-        return self.queue.slot(caller.person, completions / caller.weight)
+        return self.queue.slot(caller.person, completions / caller.weight, caller.weight)
 
     async def read_examples(self, name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self._read_examples, name, content)

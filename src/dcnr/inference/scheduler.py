@@ -1,9 +1,11 @@
 """The scheduler: continuous batching, chunked prefill and prefix caching.
 
 Each running sequence has a *slot* of the KV cache. A step is a flat batch of *rows*, one per token: (slot, position, token id). KV memory
-is counted in blocks (pages) of positions. Sequences are admitted first come, first served, when there are blocks for their prompt, and get
-more as they grow. If none is left, the newest sequence is preempted and later recomputed, which gives the same tokens. The oldest is never
-preempted, so none starves.
+is counted in blocks (pages) of positions. Sequences are admitted when there are blocks for their prompt, and get more as they grow. If none
+is left, a sequence is preempted and later recomputed, which gives the same tokens. The oldest is never preempted, so none starves.
+
+The sequences with one cache salt, such as a person's, are a *tenant*. Tenants share the batch equally: the one that runs the fewest is
+admitted first, and the one that runs the most is preempted, also to admit another's. Within that order, it is first come, first served.
 
 For a model with state per sequence, a slot also has the state after its computed tokens. Prefill chunks then end where a later request is
 likely to branch off, and the state there is kept in a snapshot.
@@ -11,7 +13,7 @@ likely to branch off, and the state there is kept in a snapshot.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -43,7 +45,7 @@ class Sequence:
     logits_from: int | None
     """First position of the prompt whose token needs logits too (prompt logprobs, audits). Such a sequence uses no cached prefix."""
     cache_salt: str = ""
-    """The sequence only uses cached prefixes of sequences with the same salt."""
+    """The sequence only uses cached prefixes of sequences with the same salt, and has one share of the batch with them."""
     num_cached_tokens: int = 0
     """Number of prompt tokens that were found in the prefix cache."""
     appended: bool = False
@@ -235,8 +237,8 @@ class Scheduler:
         return self._num_blocks - sum(slot.num_blocks for slot in slots)
 
     def _grow(self, output: SchedulerOutput) -> bool:
-        """Gives the running sequences the blocks for their next token: free ones, then those of the prefix cache, then those of the newest
-        sequences, which are preempted. Returns whether none was."""
+        """Gives the running sequences the blocks for their next token: free ones, then those of the prefix cache, then those of
+        preempted sequences. Returns whether none was."""
         count = len(self.running)
         for seq, slot in list(self.running.items()):
             needed = self._blocks_for(seq.num_needed_tokens)
@@ -246,8 +248,16 @@ class Scheduler:
                 elif cached := [idle for idle in self._slots.values() if idle.seq is None and idle.num_blocks]:
                     self._evict(output, min(cached, key=lambda idle: idle.released_step))
                 else:
-                    self._preempt(next(reversed(self.running)))
+                    self._preempt(self._victim())
         return len(self.running) == count
+
+    def _running_by_tenant(self) -> Counter[str]:
+        return Counter(seq.cache_salt for seq in self.running)
+
+    def _victim(self) -> Sequence:
+        """The sequence to preempt next: the newest of the tenants that run the most."""
+        running = self._running_by_tenant()
+        return max(reversed(self.running), key=lambda seq: running[seq.cache_salt])
 
     def _preempt(self, seq: Sequence) -> None:
         """Puts a sequence back at the head of the queue. Its slot joins the prefix cache."""
@@ -258,15 +268,19 @@ class Scheduler:
         self.waiting.appendleft(seq)
 
     def _admit(self, output: SchedulerOutput) -> None:
-        """Moves sequences from waiting to running, in order, while ``max_num_seqs`` and the KV memory allow."""
-        while self.waiting and len(self.running) < self._max_num_seqs:
-            seq = self.waiting[0]
+        """Moves sequences from waiting to running, while there is room or a tenant runs more than its share."""
+        while self.waiting:
+            running = self._running_by_tenant()
+            seq = min(self.waiting, key=lambda each: running[each.cache_salt])
             num_blocks = self._blocks_for(seq.num_needed_tokens)
-            # A spare block for each that can still grow, or the new sequence would soon be preempted.
-            spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in self.running.items())
-            if num_blocks + spare > self._blocks_beside(self.running.values()):
-                break
-            slot, prefix = self._allocate(output, self.waiting.popleft(), num_blocks)
+            if not self._has_room(num_blocks):
+                # With a difference of one, two tenants would preempt each other in turn.
+                if max(running.values(), default=0) <= running[seq.cache_salt] + 1:
+                    break
+                self._preempt(self._victim())
+                continue
+            self.waiting.remove(seq)
+            slot, prefix = self._allocate(output, seq, num_blocks)
             if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
                 seq.num_cached_tokens = prefix
             if 0 < prefix < slot.num_computed_tokens and self._stateful:
@@ -277,6 +291,14 @@ class Scheduler:
             self.running[seq], slot.seq, slot.token_ids, slot.cache_salt = slot, seq, seq.token_ids, seq.cache_salt
             # A slot that is taken over keeps all its blocks until it is written.
             slot.num_computed_tokens, slot.num_blocks = prefix, max(num_blocks, slot.num_blocks)
+
+    def _has_room(self, num_blocks: int) -> bool:
+        """Whether ``max_num_seqs`` and the KV memory allow one more running sequence, with this many blocks."""
+        if len(self.running) >= self._max_num_seqs:
+            return False
+        # A spare block for each that can still grow, or the new sequence would soon be preempted.
+        spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in self.running.items())
+        return num_blocks + spare <= self._blocks_beside(self.running.values())
 
     def _release(self, slot: _Slot) -> None:
         """Ends the slot's sequence. Its keys and values stay, for prefix caching."""

@@ -92,7 +92,8 @@ class Ask(Message):
     min_tokens: int = 0
     """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
     cache_salt: str = ""
-    """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told."""
+    """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told.
+    A full replica divides its batch equally among the salts."""
     constraint: Constraint | None = None
     """PNodes of version 0.2.0 ignore it."""
 
