@@ -74,6 +74,15 @@ groups:
         annotations:
           summary: The store of {{ $labels.instance }} does not answer, or accepts no writes.
 
+      # Each orchestrator counts all PNodes that it knows.
+      - alert: DcnrWrongResults
+        expr: max by (state) (dcnr_pnodes{state=~"distrusted|quarantined"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "PNodes that are {{ $labels.state }} after an audit: {{ $value }}."
+          description: "`dcnr nodes` names them and the reasons."
+
       # The rules above are silent without an orchestrator.
       - alert: DcnrOrchestratorDown
         expr: up{job="dcnr-orchestrator"} == 0

@@ -162,3 +162,29 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: dcnr-orchestrator, instance: dead}
             exp_annotations: {summary: Orchestrator dead does not answer.}
+
+  - name: a distrusted or quarantined PNode is reported at once, and once for all orchestrators
+    interval: 1m
+    input_series:
+      - {series: 'dcnr_pnodes{instance="a", state="distrusted"}', values: 0 1 0}
+      - {series: 'dcnr_pnodes{instance="b", state="distrusted"}', values: 0 1 0}
+      - {series: 'dcnr_pnodes{instance="a", state="quarantined"}', values: 0 0 2}
+      - {series: 'dcnr_pnodes{instance="a", state="working"}', values: 3 2 1}
+    alert_rule_test:
+      - alertname: DcnrWrongResults
+        eval_time: 0m
+        exp_alerts: []
+      - alertname: DcnrWrongResults
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, state: distrusted}
+            exp_annotations:
+              summary: "PNodes that are distrusted after an audit: 1."
+              description: "`dcnr nodes` names them and the reasons."
+      - alertname: DcnrWrongResults
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, state: quarantined}
+            exp_annotations:
+              summary: "PNodes that are quarantined after an audit: 2."
+              description: "`dcnr nodes` names them and the reasons."

@@ -92,7 +92,9 @@ def test_who_computes_nothing_of_a_session_says_why(
 
 def test_the_state_says_why_a_pnode_gets_no_work() -> None:
     assert node_state(node()) == "green"
-    assert node_state(node(leaving=True, quarantine="wrong")) == "green, leaving, quarantined"
+    assert node_state(node(leaving=True, quarantine="wrong")) == "leaving, quarantined"
+    assert node_state(replace(node(), distrust="differs")) == "distrusted"
+    assert node_state(replace(node(quarantine="wrong"), distrust="differs")) == "quarantined"
     assert node_state(replace(node(leaving=True, quarantine="wrong"), colour="gone")) == "gone, quarantined"
     assert node_state(replace(node(), colour="gone", excluded=True)) == "gone, excluded"
     assert node_state(replace(node(leaving=True), colour="gone", paused=True)) == "paused"

@@ -188,6 +188,7 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
     assert not any(node.quarantine for node in call(standby, m.ListNodes()).nodes)
     findings = standby.home / "store" / "standby" / "queue" / "finding"
     until(lambda: list(findings.glob("*")))
+    assert list((standby.home / "store" / "standby" / "distrusted").glob(f"{liar.peer}.*"))
     standby.kill()
     standby = club.start_standby("standby")
     until(lambda: any("differ from those of others" in node.idle for node in call(standby, m.ListNodes()).nodes))
@@ -197,7 +198,11 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
     until(lambda: call(club.founder, m.GetStatus()).nodes == 3)
     unproven = finding | {"receipts": [finding["receipts"][0], *finding["receipts"][1:2] * 2]}
     call(club.founder, m.DeliverQueue(entries=(json.dumps(unproven).encode(), b"damaged")))
-    assert not any(node.quarantine for node in call(club.founder, m.ListNodes()).nodes)
+    nodes = call(club.founder, m.ListNodes()).nodes
+    assert not any(node.quarantine for node in nodes)
+    assert [node.descriptor.peer for node in nodes if node.distrust] == [liar.peer], (
+        "one trusted auditor contradicts it"
+    )
     club.start_standby("standby")
     until(lambda: not list(findings.glob("*")))
     call(club.founder, m.DeliverQueue(entries=(json.dumps(finding).encode(),)))

@@ -119,6 +119,7 @@ async def test_a_mirror_that_was_never_complete_lags_since_the_start(monkeypatch
         ({"paused": True}, "paused"),
         ({"orchestrators": (), "hosted": {"s": ("model", 3)}}, "disconnected"),
         ({"quarantine": m.Quarantined(reason="wrong", seconds=60.0)}, "quarantined"),
+        ({"distrust": m.Quarantined(reason="differs", seconds=60.0, only_inference=True)}, "distrusted"),
     ],
 )
 async def test_a_pnode_is_in_one_state(changes, state):

@@ -356,7 +356,7 @@ def test_a_distrusted_pnode_answers_nothing_and_clients_know_it() -> None:
     assert (bench.serving(), bench.told[1].distrusted) == ([], ("first", "second"))
     assert "not trusted at the moment" in bench.told[1].reason
     bench.wait(LIMITS.quarantine_first_s)
-    assert (bench.serving(), bench.told[1].distrusted) == (["first"], ())
+    assert (bench.serving(), bench.told[1].distrusted) == (["first"], ("second",)), "its quarantine has not ended"
 
 
 def test_lost_and_paused_pnodes_are_replaced() -> None:

@@ -49,8 +49,9 @@ def nodes(
     """List the PNodes with their states, or drain or block one. --verbose adds their addresses and resources.
 
     States: green (responds), yellow (silent for a moment), gone (lost or ended), leaving (hands over its VNodes), paused (by its
-    volunteer or their limits), quarantined (gets no work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr
-    invite revoke --members`). In a community, also shows whether they are trusted (`dcnr trust`).
+    volunteer or their limits), distrusted (gets no inference requests, because a trusted PNode has contradicted it), quarantined (gets no
+    work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`).
+    In a community, also shows whether they are trusted (`dcnr trust`).
     """
     if context.invoked_subcommand is not None:
         return
@@ -81,6 +82,8 @@ def nodes(
                     "paused": info.paused,
                     "quarantine": info.quarantine,
                     "quarantine_s": info.quarantine_s,
+                    "distrust": info.distrust,
+                    "distrust_s": info.distrust_s,
                     "silent_s": info.silent_s,
                     "cores": info.capabilities.cores,
                     "threads": info.capabilities.threads,
@@ -175,6 +178,9 @@ def nodes(
         if info.quarantine and not info.excluded:
             until = moment(time.time() + info.quarantine_s)
             remark(f"PNode {info.descriptor.peer} gets no work until {until}: {info.quarantine}")
+        elif info.distrust and not info.excluded:
+            until = moment(time.time() + info.distrust_s)
+            remark(f"PNode {info.descriptor.peer} gets no inference requests until {until}: {info.distrust}")
 
 
 def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:
@@ -217,10 +223,18 @@ def upload_speed(info: NodeInfo) -> str:
 
 
 def node_state(info: NodeInfo) -> str:
-    """The column ``state`` of ``dcnr nodes``."""
-    leaving = info.leaving and info.colour != "gone"
-    state = "paused" if info.paused else info.colour + ", leaving" * leaving
-    return state + ", quarantined" * bool(info.quarantine) + ", excluded" * info.excluded
+    """The column ``state`` of ``dcnr nodes``. A PNode that the community does not use is never shown as green."""
+    states = ["paused" if info.paused else info.colour]
+    if info.leaving and not info.paused and info.colour != "gone":
+        states.append("leaving")
+    barred = {
+        "distrusted": info.distrust and not info.quarantine,
+        "quarantined": info.quarantine,
+        "excluded": info.excluded,
+    }
+    if reasons := [name for name, applies in barred.items() if applies]:
+        states = [state for state in states if state != "green"] + reasons
+    return ", ".join(states)
 
 
 def _credit(net: Client, export: Path | None, *, json: bool) -> None:

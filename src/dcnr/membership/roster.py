@@ -183,9 +183,13 @@ class Roster(dict[PeerId, Node]):
         lasts_s = min(limits.probation_first_s * 2.0 ** (len(recent) - 2), limits.probation_most_s)
         return self._now() - recent[-1] < lasts_s
 
-    def distrust(self, peer: PeerId) -> None:
-        """Exclude a PNode from inference for a while, because a result of it was wrong, or at least contradicts a trusted PNode."""
-        self._distrusted[peer] = Instant(self._now() + self._limits.quarantine_first_s)
+    def distrust(self, peer: PeerId, for_s: float | None = None) -> None:
+        """Exclude a PNode from inference, because a result of it contradicts a trusted PNode. By default for ``quarantine_first_s``."""
+        self._distrusted[peer] = Instant(self._now() + (self._limits.quarantine_first_s if for_s is None else for_s))
+
+    def distrusted_s(self, peer: PeerId) -> float:
+        """For how much longer a PNode is excluded from inference."""
+        return max(0.0, self._distrusted.get(peer, self._now()) - self._now())
 
     def trust_again(self, peer: PeerId) -> None:
         self._distrusted.pop(peer, None)

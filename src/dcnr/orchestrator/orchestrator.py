@@ -49,6 +49,7 @@ from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
@@ -158,9 +159,14 @@ class OrchestratorMachine:
             )
         self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
+        self._distrust = Distrust(self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins))
+        if self._ledger is not None:
+            self._ledger.on_read = self._distrust.ledger_read
         self._response_audits: ResponseAudits | None = None
         if self._admissions is not None:
-            self._response_audits = ResponseAudits(self._effects, self._auditors, self._models, self._admissions)
+            self._response_audits = ResponseAudits(
+                self._effects, self._auditors, self._models, self._admissions, self._distrust
+            )
         self._sessions = Sessions(
             effects=self._effects,
             planner=planner,
@@ -400,6 +406,9 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.DeliverQueue():
                 return await self._govern(message)
+            case m.FollowReplicas() if self._ledger is not None:
+                await self._distrust.wait_until_read()
+                return await self._clients.answer(request, message)
             case _:
                 return await self._clients.answer(request, message)
 

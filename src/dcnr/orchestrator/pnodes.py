@@ -10,6 +10,7 @@ from dcnr.machine import Instant, Knock, Knocked, LinkUp
 from dcnr.membership.liveness import Colour, Pulse
 from dcnr.membership.roster import Node, unfit
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.community import distrust
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
@@ -208,6 +209,14 @@ class PNodes:
         if not reason:
             self._usable_again(peer)
 
+    def distrust_changed(self, peer: PeerId, begins: bool) -> None:
+        """Reports that a PNode is excluded from inference, or no longer, and replaces its replicas."""
+        self.effects.emit("distrusted" if begins else "distrust_ended", None, {"peer": peer, "reason": distrust.REASON})
+        node = self.effects.nodes.usable(peer)
+        if node is not None and not node.quarantine:
+            self._tell_distrust(peer)
+        self.models.reconcile()
+
     def _usable_again(self, peer: PeerId) -> None:
         self.sessions.place_if_waiting()
         for owner in self.sessions.oldest_first():
@@ -216,6 +225,12 @@ class PNodes:
     def _tell_quarantine(self, peer: PeerId, node: Node) -> None:
         if node.quarantine and self.ledger is not None:
             self.effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=self.ledger.left_s(peer)))
+        elif self.effects.nodes.distrusted_s(peer):
+            self._tell_distrust(peer)
+
+    def _tell_distrust(self, peer: PeerId) -> None:
+        left_s = self.effects.nodes.distrusted_s(peer)
+        self.effects.send(peer, m.Quarantined(reason=distrust.REASON, seconds=left_s, only_inference=True))
 
     def _tell_of_rival(self, peer: PeerId, node: Node, rival: m.HomeCopied) -> None:
         """Reports that two processes have the same identity, here and in the logs of both."""
@@ -399,6 +414,7 @@ class PNodes:
         colour = Colour.GONE if node.gone else node.pulse.colour(self.effects.now, self.effects.limits)
         excluded = self.effects.community is not None and self.effects.community.has_excluded(peer, node.invite)
         upload = self.effects.nodes.upload_speed(peer)
+        distrust_s = self.effects.nodes.distrusted_s(peer)
         idle = ""
         if not hosted and not node.gone:
             idle = f"not used, because {node.home_problem}" if node.home_problem else self.idle(peer)
@@ -418,6 +434,8 @@ class PNodes:
             ),
             quarantine=node.quarantine,
             quarantine_s=self.ledger.left_s(peer) if self.ledger is not None else 0.0,
+            distrust=distrust.REASON if distrust_s else "",
+            distrust_s=distrust_s,
             operator=node.operator,
             untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,

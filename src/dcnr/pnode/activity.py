@@ -14,7 +14,7 @@ ADVICE = (
     "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "
     "--device` tests that, and --device cpu turns it off"
 )
-"""Advice that is shown to the volunteer whose PNode is quarantined."""
+"""Advice that is shown to the volunteer whose PNode is quarantined or distrusted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +35,8 @@ class Activity:
     """States of the inference replicas on this PNode."""
     quarantine: Quarantined | None = None
     """The quarantine during which the community gives this PNode no work, if there is one."""
+    distrust: Quarantined | None = None
+    """The notice that the community sends this PNode no inference requests for a while, if there is one."""
     restart: WorkerRestart | None = None
     """The most recent restart of a worker process."""
     rest: str = ""
@@ -110,10 +112,21 @@ def describe_replica(serving: ServingState) -> str:
 
 def sentence(activity: Activity, status: Status | None, reason: str) -> str:
     """Returns the PNode's status sentence. ``status`` is an orchestrator's, for an idle PNode; ``reason`` says why it is unavailable."""
-    if activity.quarantine is not None and activity.linked and not activity.departing:
-        minutes = max(1, round(activity.quarantine.seconds / 60))
-        lasts = f"{minutes} minutes" if minutes < 120 else f"{minutes / 60:.0f} hours"
-        return f"the community gives this machine no work for {lasts}: {activity.quarantine.reason}. {ADVICE}"
+    notice = activity.quarantine or activity.distrust
+    if notice is None or not activity.linked or activity.departing:
+        return _work_sentence(activity, status, reason)
+    minutes = max(1, round(notice.seconds / 60))
+    lasts = f"{minutes} minutes" if minutes < 120 else f"{minutes / 60:.0f} hours"
+    if activity.quarantine is not None:
+        return f"the community gives this machine no work for {lasts}: {notice.reason}. {ADVICE}"
+    text = f"the community gives this machine no inference requests for {lasts}: {notice.reason}. {ADVICE}"
+    if activity.hosted or activity.contributes or activity.paused:
+        return f"{_work_sentence(activity, status, reason)}; {text}"
+    return text
+
+
+def _work_sentence(activity: Activity, status: Status | None, reason: str) -> str:
+    """Says what the PNode computes, or why it is idle."""
     work = [describe_replica(serving) for serving in activity.servings]
     work += [
         f"computing gradients for {name!r} {_purpose(session)}"

@@ -306,6 +306,7 @@ class PNodeMachine:
         }
         process = self._processes.current
         shares = () if process is None or process.cut is None else process.cut.shares
+        notice = self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None
         return Activity(
             gpu=process is not None and process.gpu_lanes > 0,
             orchestrators=self._links.linked_addresses(),
@@ -321,7 +322,8 @@ class PNodeMachine:
             contributes={
                 s: each.ticket.model_name or each.network.definition.name for s, each in self._contributors.items()
             },
-            quarantine=self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None,
+            quarantine=notice if notice and not notice.only_inference else None,
+            distrust=notice if notice and notice.only_inference else None,
             restart=next(iter(self._restart), None),
             home_problem=self._home.problem,
             members={
@@ -576,11 +578,12 @@ class PNodeMachine:
                 before = self._quarantine
                 # All orchestrators repeat it, with the time left.
                 if before is not None and before[0].reason == reason:
-                    self._quarantine = before[0], Instant(self._now + seconds)
+                    ended = message.only_inference and seconds <= 0  # The next one has the same reason.
+                    self._quarantine = None if ended else (before[0], Instant(self._now + seconds))
                 elif seconds > 0:
                     self._quarantine = message, Instant(self._now + seconds)
                     advice = {"reason": reason, "seconds": round(seconds), "next": ADVICE}
-                    self._out.append(Emit(kind="quarantined", data=advice))
+                    self._out.append(Emit(kind="distrusted" if message.only_inference else "quarantined", data=advice))
             case _:
                 unknown = {"peer": peer, "message": type(message).__name__}
                 self._out.append(Emit(kind="unexpected_message", data=unknown))

@@ -58,6 +58,10 @@ class NodeInfo(Message):
     """Why unfinished sessions do not use the PNode, as far as that is known."""
     packed: tuple[PackedWeights, ...] = ()
     """The packed int8 weights that are reserved on the PNode."""
+    distrust: str = ""
+    """Why the PNode gets no inference requests, without being accused; '' = it may get some."""
+    distrust_s: float = 0.0
+    """Remaining duration of that exclusion from inference."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

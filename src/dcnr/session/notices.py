@@ -170,6 +170,8 @@ NOTICES: Mapping[str, Notice] = {
     "evidence_refused": Notice(WARNING, "the evidence against PNode {peer} cannot be used: {reason}"),
     "evidence_incomplete": Notice(WARNING, "evidence[ {evidence}] lacks {missing} objects[ of PNode {peer}][: {reason}]"),
     "quarantined": Notice(WARNING, "PNode {peer} gets no work for a while: {reason}"),
+    "distrusted": Notice(WARNING, "PNode {peer} gets no inference requests for a while: {reason}"),
+    "distrust_ended": Notice(INFO, "PNode {peer} is no longer distrusted", "reason"),
     "quarantine_ended": Notice(INFO, "the quarantine of PNode {peer} is over", "reason"),
     # the community
     "joined_community": Notice(INFO, "machine {peer} is admitted[ by invite {invite}]"),

@@ -3,10 +3,11 @@
 ::
 
     standby/queue/finding/<id>.<peer>
-                                   an audit that an untrusted PNode has failed: release, precision, receipts
+                                   an audit that has contradicted an untrusted PNode: release, precision, receipts
     standby/queue/retract/<id>     a withdrawal: person, id
     standby/queue/submit/<id>      a submission: person, id, example, unix_s
     standby/blocked/<sha256>       a personal key that the standby's operator has blocked
+    standby/distrusted/<name>      a PNode that the standby's own audit has contradicted
     standby/releases/<20 digits>   the store's release log up to this entry, whose ``current`` the mirror has
     standby/known/<peer>           the addresses of a standby; a store has these too
 
@@ -25,6 +26,7 @@ PREFIX = "standby/"
 QUEUE = f"{PREFIX}queue/"
 BLOCKED = f"{PREFIX}blocked/"
 RELEASE_LOG = f"{PREFIX}releases/"
+DISTRUSTED = f"{PREFIX}distrusted/"
 KNOWN = f"{PREFIX}known/"
 FINDING, RETRACT, SUBMIT = "finding", "retract", "submit"
 

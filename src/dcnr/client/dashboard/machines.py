@@ -12,7 +12,7 @@ from dcnr.membership.reachability import in_words
 from dcnr.pnode.activity import describe_replica
 from dcnr.protocol import messages as m
 
-STATES = ("working", "waiting", "paused", "silent", "gone", "quarantined", "excluded")
+STATES = ("working", "waiting", "paused", "silent", "gone", "distrusted", "quarantined", "excluded")
 """The states of a PNode in the dashboard and in an orchestrator's metrics."""
 
 
@@ -80,6 +80,8 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
         return "excluded", "Excluded", "The community accepts no connection from it."
     if info.quarantine:
         return "quarantined", "In quarantine", info.quarantine
+    if info.distrust:
+        return "distrusted", "Gets no inference requests", info.distrust
     if info.paused:
         return "paused", "Paused", "Its volunteer has paused it, or has set a limit that makes it rest."
     if info.colour in ("gone", "red"):

@@ -77,6 +77,8 @@ class StoredLedger(Ledger):
         self._community = community
         self._signer = signer
         self._changed = changed
+        self.on_read: Callable[[Iterable[str]], None] = lambda keys: None
+        """Called with all keys of the ledger's folder, each time that the ledger was read."""
         self._shared_log = SharedLog(effects, entry_key, self._take)
         self._busy = False
         """Whether the ledger is being read from or written to the store. No second round starts meanwhile, since the store may be slow."""
@@ -167,6 +169,7 @@ class StoredLedger(Ledger):
             self._shared_log.known = min(later) - 1
             await self._shared_log.read()
         self._report_changes()
+        self.on_read(keys)
         while self._is_due():
             if await self._write(listed):
                 return

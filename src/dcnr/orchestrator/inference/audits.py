@@ -17,6 +17,7 @@ from dcnr.membership.identity import peer_of
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.models import ServedModels
@@ -43,11 +44,13 @@ class _Resampled:
 class ResponseAudits:
     """An orchestrator's audits of inference responses."""
 
-    def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
+    def __init__(
+        self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions, distrust: Distrust
+    ) -> None:
         self._effects, self._auditors, self._models = effects, auditors, models
-        self._admissions = admissions
+        self._admissions, self._distrust = admissions, distrust
         self.defer: Callable[[ResponseReceipt, Sequence[m.Signed], ModelVersion], None] | None = None
-        """At a standby, which cannot quarantine: queues a failed response, its signed receipt with the auditors', and its weights."""
+        """At a standby, which cannot quarantine: queues a contradicted response, its signed receipt with the auditors', and its weights."""
         self._audited: set[Sha256] = set()
         """Ids of the responses whose audits are in progress."""
         self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
@@ -68,6 +71,7 @@ class ResponseAudits:
             and len(self._audited) < limits.max_response_audits
             and response.peer in effects.nodes
             and response.peer not in effects.nodes.distrusted
+            and not effects.nodes[response.peer].quarantine
             and not self._auditors.is_trusted(response.peer)
         ):
             self._audited.add(response.id)
@@ -87,8 +91,8 @@ class ResponseAudits:
     async def accept_finding(
         self, receipts: Sequence[m.Signed], weights: ModelVersion, certifies: Callable[[PeerId], Flow[bool]]
     ) -> None:
-        """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: its own, and then the auditors'. Raises
-        :class:`ProtocolError` if they do not."""
+        """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: its own, and then the auditors'.
+        Distrusts it if they decide nothing, but a trusted auditor contradicts it. Otherwise raises :class:`ProtocolError`."""
         response, results = await self._verified(receipts[0]), dict[PeerId, _Resampled]()
         for signed in receipts[1 : 1 + AUDITORS_MOST]:
             auditor = (await self._verified(signed)).peer
@@ -97,9 +101,13 @@ class ResponseAudits:
                 results[auditor] = result
         trusted = [auditor for auditor in results if await certifies(auditor)]
         same_model = weights.id[:FINGERPRINT_DIGITS] == response.serving[:FINGERPRINT_DIGITS]
-        if not same_model or _verdict(response, list(results.values()), trusted.__contains__) != FAILED:
+        verdict = _verdict(response, list(results.values()), trusted.__contains__)
+        if not same_model or verdict == PASSED or not _differing(response, (results[peer] for peer in trusted)):
             raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
-        if not self._auditors.has_failed(response.peer, _session_of(response)):
+        if verdict != FAILED:
+            self._auditors.suspect(response.peer)
+            await self._distrust.begin(response.peer, response.id)
+        elif not self._auditors.has_failed(response.peer, _session_of(response)):
             self._accuse(response, receipts[0], _differing(response, results.values()), weights)
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
@@ -108,10 +116,10 @@ class ResponseAudits:
             self._asked[peer][1](message)
 
     async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
-        nodes, is_trusted, results = self._effects.nodes, self._auditors.is_trusted, list[_Resampled]()
-        asked, doubted = [response.peer], False
+        is_trusted, results = self._auditors.is_trusted, list[_Resampled]()
+        asked, doubted = [response.peer], ""
         while not (result := _verdict(response, results, is_trusted)):
-            auditor = await self._find_auditor(response, served, asked, disputed=doubted)
+            auditor = await self._find_auditor(response, served, asked, disputed=bool(doubted))
             if auditor is None:
                 break
             asked.append(auditor)
@@ -120,19 +128,17 @@ class ResponseAudits:
             results.append(computed)
             if not doubted and first_wrong(response, computed.receipt) >= 0:
                 # The PNode gets no requests until this is decided.
-                doubted = True
-                nodes.distrust(response.peer)
-                self._models.reconcile()
+                doubted = await self._distrust.begin(response.peer, response.id)
         self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
-        if result == FAILED and self.defer is not None:
+        if doubted and result != PASSED and self.defer is not None:
             self.defer(response, (signed, *(each.signed for each in results)), served.weights)
-        elif result == FAILED:
+        if result == FAILED and self.defer is None:
             evidence = self._accuse(response, signed, _differing(response, results), served.weights)
         elif result == PASSED and doubted:
-            nodes.trust_again(response.peer)
+            await self._distrust.clear(doubted)
             self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
-        elif doubted:
+        elif doubted and not result:
             self._auditors.suspect(response.peer)
             reason = "a trusted PNode has drawn other tokens, and nobody else could decide, so nobody was accused"
         elif not result:

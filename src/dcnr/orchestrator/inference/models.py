@@ -221,7 +221,8 @@ class ServedModels:
         replicas = tuple(replica for replica in known if replica.state != "ending")
         why = served.reason or "another PNode is being looked for"
         reason = "" if replicas else f"{why}. It will answer when that has changed"
-        distrusted = tuple(self._effects.nodes.distrusted)
+        nodes = self._effects.nodes
+        distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         view = weights.id, reason, tuple(map(_coarse, replicas)), distrusted
         for request, sent in subscription.followers.items():
             if sent == view:

@@ -240,9 +240,7 @@ class ReplicaSet:
                 del replica.hosts[host]
                 self._end(self.replicas.pop(peer))
                 return
-            if node.quarantine:
-                effects.nodes.distrust(host)
-            if host in effects.nodes.distrusted:
+            if node.quarantine or host in effects.nodes.distrusted:
                 self._dismiss(peer, "its results differ from those of others")
                 return
             state = next((state for state in node.servings if state.serving == replica.serving), None)

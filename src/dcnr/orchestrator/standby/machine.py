@@ -17,7 +17,7 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_to_json
-from dcnr.session.standby import FINDING, MirrorCompleted, StoreSeen, queue_key
+from dcnr.session.standby import DISTRUSTED, FINDING, MirrorCompleted, StoreSeen, queue_key
 from dcnr.trust.responses import ResponseReceipt
 
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents
@@ -112,8 +112,10 @@ class StandbyMachine(OrchestratorMachine):
         """Gives no requests to a PNode for as long as a finding against it waits, also after a restart."""
         effects = self._effects
         while True:
+            self._distrust.take(await effects.listed(DISTRUSTED))
             for key in await effects.listed(queue_key(FINDING, "")):
-                effects.nodes.distrust(PeerId(key.rpartition(".")[2]))
+                response, _, peer = key.rpartition("/")[2].partition(".")
+                await self._distrust.begin(PeerId(peer), response)
             await effects.pause(effects.limits.quarantine_first_s / 2)
 
     async def _answer(self, request: int, message: Any, local: bool) -> m.Message | None:
@@ -127,6 +129,7 @@ class StandbyMachine(OrchestratorMachine):
             if reason := self.stale:
                 raise Unreachable(reason + f". It waits for {self.waits_for}" * bool(self.waits_for))
         if isinstance(message, m.FollowReplicas):
+            await self._distrust.wait_until_read()
             await self._models.follow(request, message, self._release)
             return None
         if isinstance(message, m.GetNetwork):

@@ -14,7 +14,7 @@ from dcnr.roles.metrics.endpoint import by_state
 from dcnr.system.home_space import HomeSpace
 from dcnr.transport.grpc.link import BandwidthLimits
 
-_STATES = ("working", "waiting", "paused", "quarantined", "disconnected")
+_STATES = ("working", "waiting", "paused", "distrusted", "quarantined", "disconnected")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +49,8 @@ class PNodeMetrics:
 def _state(activity: Activity) -> str:
     if activity.quarantine is not None:
         return "quarantined"
+    if activity.distrust is not None:
+        return "distrusted"
     if activity.linked and (activity.hosted or activity.contributes or activity.servings):
         return "working"
     if activity.paused or activity.drained:

@@ -4,7 +4,7 @@ import { Card, Dot, Empty, Facts, Search, Table, colour, useSome } from "../part
 import { bytes, count, flop, number, sentence, share } from "../words.js";
 import { Exchanges } from "./exchanges.js";
 
-const ORDER = ["silent", "working", "waiting", "paused", "quarantined", "gone", "excluded"];
+const ORDER = ["silent", "working", "waiting", "paused", "distrusted", "quarantined", "gone", "excluded"];
 const UPLINK_SOURCES = { measured: "measured", limited: "the limit of its volunteer", assumed: "assumed from other machines" };
 const TRUST = {
   local: "Not checked: the network has one owner",

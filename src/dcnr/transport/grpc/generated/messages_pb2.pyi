@@ -1428,7 +1428,7 @@ class ListNodes(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed")
+    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     COLOUR_FIELD_NUMBER: _ClassVar[int]
@@ -1451,6 +1451,8 @@ class NodeInfo(_message.Message):
     COMPUTED_FLOPS_FIELD_NUMBER: _ClassVar[int]
     IDLE_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
+    DISTRUST_FIELD_NUMBER: _ClassVar[int]
+    DISTRUST_S_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
@@ -1473,7 +1475,9 @@ class NodeInfo(_message.Message):
     computed_flops: float
     idle: str
     packed: _containers.RepeatedCompositeFieldContainer[PackedWeights]
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ...) -> None: ...
+    distrust: str
+    distrust_s: float
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -2132,12 +2136,14 @@ class Unusual(_message.Message):
     def __init__(self, session: _Optional[str] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., edge: _Optional[int] = ..., direction: _Optional[_Union[Direction, str]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Quarantined(_message.Message):
-    __slots__ = ("reason", "seconds")
+    __slots__ = ("reason", "seconds", "only_inference")
     REASON_FIELD_NUMBER: _ClassVar[int]
     SECONDS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_INFERENCE_FIELD_NUMBER: _ClassVar[int]
     reason: str
     seconds: float
-    def __init__(self, reason: _Optional[str] = ..., seconds: _Optional[float] = ...) -> None: ...
+    only_inference: bool
+    def __init__(self, reason: _Optional[str] = ..., seconds: _Optional[float] = ..., only_inference: bool = ...) -> None: ...
 
 class AuditTally(_message.Message):
     __slots__ = ("peer", "steps", "audited_steps", "intervals", "audited_intervals")
