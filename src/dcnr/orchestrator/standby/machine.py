@@ -17,7 +17,7 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_to_json
-from dcnr.session.standby import DISTRUSTED, FINDING, MirrorCompleted, StoreSeen, queue_key
+from dcnr.session.standby import FINDING, PREFIX, MirrorCompleted, StoreSeen, queue_key
 from dcnr.trust.responses import ResponseReceipt
 
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents
@@ -109,11 +109,12 @@ class StandbyMachine(OrchestratorMachine):
         self._effects.flows.start(self._keep_distrusting())
 
     async def _keep_distrusting(self) -> None:
-        """Gives no requests to a PNode for as long as a finding against it waits, also after a restart."""
+        """Gives no requests to a PNode that an own audit has contradicted, and for as long as that finding waits, also after a restart."""
         effects = self._effects
         while True:
-            self._distrust.take(await effects.listed(DISTRUSTED))
-            for key in await effects.listed(queue_key(FINDING, "")):
+            keys = await effects.listed(PREFIX)
+            self._distrust.take(keys)
+            for key in (key for key in keys if key.startswith(queue_key(FINDING, ""))):
                 response, _, peer = key.rpartition("/")[2].partition(".")
                 await self._distrust.begin(PeerId(peer), response)
             await effects.pause(effects.limits.quarantine_first_s / 2)
