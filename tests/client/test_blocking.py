@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing, contextmanager, suppress
 
 import grpc
 import pytest
@@ -36,6 +37,37 @@ def test_a_closed_loop_says_so_and_closes_again() -> None:
     loop.stop()
     with pytest.raises(UsageError, match="this client is closed"):
         loop.run(one())
+
+
+@contextmanager
+def interrupted_at(moment: int) -> Iterator[None]:
+    """Raises KeyboardInterrupt in this thread at the nth place where Python handles signals: a call, or the return of a C function."""
+    moments = itertools.count()
+
+    def profile(_frame: object, event: str, _argument: object) -> None:
+        if event in ("call", "c_return") and next(moments) == moment:
+            raise KeyboardInterrupt
+
+    sys.setprofile(profile)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+@pytest.mark.timeout(30)
+def test_ctrl_c_at_any_moment_of_a_call_leaves_the_loop_running() -> None:
+    loop = LoopThread()
+    for moment in itertools.count():
+        with closing(one()) as work:
+            try:
+                with interrupted_at(moment):
+                    loop.run(work)
+                break
+            except KeyboardInterrupt:
+                assert loop.run(one()) == 1
+    loop.stop()
+    assert moment > 10
 
 
 def test_late_results_of_a_closed_client_do_not_disturb_an_open_one(caplog: pytest.LogCaptureFixture) -> None:

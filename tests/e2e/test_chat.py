@@ -98,6 +98,10 @@ def test_without_a_network_and_a_model_both_are_found(tmp_path: Path, monkeypatc
 _DRAWN = re.compile("\x1b\\[[?0-9;]*[A-Za-z]|[\u2800-\u28ff]")
 
 
+INTERRUPTED = r"(\d+ tokens?.*, stopped(\s+the first messages are forgotten.*)?|Ctrl-C again ends.*)\s+> "
+"""What follows Ctrl-C, up to the next prompt. After an answer that was not stopped, the conversation is too long for the model."""
+
+
 class Screen:
     """A terminal with a program."""
 
@@ -143,11 +147,13 @@ def test_ctrl_c_stops_an_answer_and_ctrl_d_ends(local: LocalNetwork) -> None:
         screen.until("Ctrl-D ends. Thinking is off: --think turns it on\\s+> ")
         screen.interrupt()
         screen.until(r"Ctrl-C again ends.*\s+> ")
+        screen.type("Who is there?\r")
+        screen.until(r"\d+ tokens?.*\s+> ")
         stopped = False
         while not stopped:  # A small model may have said everything before the signal arrives.
             screen.type("Who is there?\r")
             screen.until(r"Who is there\?\s+\S")
             screen.interrupt()
-            stopped = "stopped" in screen.until(r"(\d+ tokens?.*, stopped|Ctrl-C again ends.*)\s+> ")
+            stopped = "stopped" in screen.until(INTERRUPTED)
         screen.type("\x04")
         assert screen.process.wait() == 0

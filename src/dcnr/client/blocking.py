@@ -9,6 +9,7 @@ import asyncio
 import concurrent.futures
 import inspect
 import os
+import queue
 import sys
 import threading
 import weakref
@@ -44,6 +45,49 @@ def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) 
         loop.default_exception_handler(context)
 
 
+class _Call(Generic[T]):
+    """A coroutine that runs on an event loop while another thread waits for it.
+
+    The threads share only a ``SimpleQueue``, which Ctrl-C cannot leave locked. It can do that to the future of
+    ``run_coroutine_threadsafe``, on which the loop then blocks for ever.
+    """
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work = work
+        self._task: asyncio.Task[T] | None = None
+        self._outcome: queue.SimpleQueue[concurrent.futures.Future[T]] = queue.SimpleQueue()
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._work)
+        self._task.add_done_callback(self._hand_over)
+
+    def cancel(self) -> None:
+        if self._task is None:
+            self._work.close()
+        else:
+            self._task.cancel()
+
+    def _hand_over(self, task: asyncio.Task[T]) -> None:
+        self._task = None  # Freeing a task runs a callback, which would swallow a Ctrl-C in the waiting thread.
+        outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+        if task.cancelled():
+            outcome.cancel()
+        elif task.exception() is not None:
+            outcome.set_exception(task.exception())
+        else:
+            outcome.set_result(task.result())
+        self._outcome.put(outcome)
+
+    def result(self) -> T:
+        """Waits for the coroutine's result. Only this method is called outside of the loop."""
+        while True:
+            try:
+                outcome = self._outcome.get(timeout=processes.WAIT_SLICE_S)
+            except queue.Empty:
+                continue
+            return outcome.result()
+
+
 class LoopThread:
     """An event loop in a separate thread. Raises :class:`UsageError` in a process that was forked while one was running: neither threads
     nor gRPC work there, and every call would wait for ever."""
@@ -70,13 +114,14 @@ class LoopThread:
         if self._loop.is_closed():
             work.close()
             raise UsageError("this client is closed: connect again")
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        call = _Call(work)
         try:
-            while not future.done():
-                concurrent.futures.wait([future], processes.WAIT_SLICE_S)
-            return future.result()
-        finally:
-            future.cancel()
+            self._loop.call_soon_threadsafe(call.start)
+            return call.result()
+        except BaseException:
+            if not self._loop.is_closed():
+                self._loop.call_soon_threadsafe(call.cancel)
+            raise
 
     def check_process(self) -> None:
         """Raises :class:`UsageError` if this loop was running when the process was forked."""
