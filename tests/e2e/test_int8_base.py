@@ -76,7 +76,7 @@ def files_mapped_by_children(pnode: Child, program: str) -> list[str]:
     return files
 
 
-@pytest.mark.trial(long=True)
+@pytest.mark.trial
 @pytest.mark.timeout(150)
 def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of_one(
     processes: Processes, tmp_path: Path

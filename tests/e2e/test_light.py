@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
@@ -39,6 +41,7 @@ __all__ = ["processes"]
 
 long_trial = pytest.mark.trial(long=True)
 pytestmark = pytest.mark.timeout(150)
+CLUB = ROOT / "examples" / "club.csv"
 ROWS = {"x": np.ones((20, 4), np.float32), "y": np.ones((20, 4), np.float32)}
 
 
@@ -58,6 +61,18 @@ def run_light(processes: Processes, *arguments: object, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
+@contextmanager
+def light_network(processes: Processes) -> Iterator[None]:
+    """Runs ``dcnr up`` without torch during the block."""
+    up = light_command(processes, "up", "--pnodes", 1, "--listen", "127.0.0.1:0")
+    with subprocess.Popen(up, stdout=subprocess.PIPE, encoding="utf-8") as network:
+        try:
+            assert network.stdout.readline().startswith("network at ")
+            yield
+        finally:
+            network.send_signal(signal.SIGINT)
+
+
 def train_in_float(client: dcnr.Client, **options: int) -> dcnr.Run:
     return client.train(dcnr.templates.mlp(4, [4], 4), data=ROWS, steps=4, batch_size=4, **options)
 
@@ -73,6 +88,19 @@ def test_a_pnode_without_torch_fine_tunes_with_the_bits_of_one_with_torch(proces
         following.until_step(3)
         following.suspend()
         assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+def test_a_network_without_torch_trains_and_serves(processes: Processes, tmp_path: Path) -> None:
+    small_qwen3.write(tmp_path / "model")
+    with light_network(processes):
+        run_light(processes, "model", "import-hf", "model", "--name", "base")
+        trained = run_light(processes, "train", "base", "--data", CLUB, "--lora", "--steps", 2, "--name", "club")
+        assert "finished 2 steps" in trained
+        run_light(processes, "model", "promote", "club", "--name", "club-v1")
+        chat = light_command(processes, "chat", "--max-tokens", 4, "--temperature", 0)
+        answered = subprocess.run(chat, input="Hello", capture_output=True, encoding="utf-8", check=True)
+        assert "4 tokens" in answered.stderr
 
 
 @long_trial
@@ -195,29 +223,23 @@ def test_the_commands_work_or_name_the_one_that_adds_torch(
 
     monkeypatch.delenv("DCNR_KERNEL_CACHE")
     small_qwen3.write(tmp_path / "model")
-    club = ROOT / "examples" / "club.csv"
-    up = light_command(processes, "up", "--pnodes", 1, "--listen", "127.0.0.1:0")
-    with subprocess.Popen(up, stdout=subprocess.PIPE, encoding="utf-8") as network:
-        try:
-            assert network.stdout.readline().startswith("network at ")
-            run("model import-hf model --name base")
-            assert "finished 2 steps" in run(f"train base --data {club} --lora --steps 2 --name club")
-            assert list(tmp_path.glob("dcnr/up/pnode-*/kernels/*"))
-            run("model promote club --name club-v1")
-            run("generate club-v1 Hello --max-tokens 4")
-            run(f"eval club-v1 --data {club}")
-            assert json.loads(run("session verify club --json").splitlines()[0])["equal"]
-            run("model export-hf club-v1 adapter")
-            run("model export-hf club-v1 merged --merge")
-            run("model export club-v1 weights.safetensors")
-            run("model export-gguf club-v1 club.gguf --dtype q8_0")
-            run("model import-gguf club.gguf --name packed")
-            run("generate packed Hello --max-tokens 4")
-            assert "finished 1 step" in run(f"train packed --data {club} --lora --steps 1 --name again")
-            for line in (f"train base --data {club} --steps 2", "demo", "model check model", "pnode --portable"):
-                assert INSTALL_TORCH in run(line, code=1)
-        finally:
-            network.send_signal(signal.SIGINT)
+    with light_network(processes):
+        run("model import-hf model --name base")
+        assert "finished 2 steps" in run(f"train base --data {CLUB} --lora --steps 2 --name club")
+        assert list(tmp_path.glob("dcnr/up/pnode-*/kernels/*"))
+        run("model promote club --name club-v1")
+        run("generate club-v1 Hello --max-tokens 4")
+        run(f"eval club-v1 --data {CLUB}")
+        assert json.loads(run("session verify club --json").splitlines()[0])["equal"]
+        run("model export-hf club-v1 adapter")
+        run("model export-hf club-v1 merged --merge")
+        run("model export club-v1 weights.safetensors")
+        run("model export-gguf club-v1 club.gguf --dtype q8_0")
+        run("model import-gguf club.gguf --name packed")
+        run("generate packed Hello --max-tokens 4")
+        assert "finished 1 step" in run(f"train packed --data {CLUB} --lora --steps 1 --name again")
+        for line in (f"train base --data {CLUB} --steps 2", "demo", "model check model", "pnode --portable"):
+            assert INSTALL_TORCH in run(line, code=1)
     assert INSTALL_TORCH in run("doctor")
     assert "were the same every time" in run("doctor --compute --minutes 0.02")
     for line in ("doctor --numeric", "doctor --device cuda", "up --portable --listen 127.0.0.1:0"):

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from functools import partial
 
 import psutil
 import pytest
@@ -18,6 +19,8 @@ from tests.e2e.test_mixed import Club, command
 from tests.waiting import until
 
 __all__ = ["processes"]
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it imitates the power supply of Linux")
 
 
 class Volunteer:
@@ -48,18 +51,38 @@ class Volunteer:
         until(lambda: self.club.node(self.name).computed_flops > before)
 
 
+def set_clock(folder, hour, month=3):
+    (folder / "clock").touch()
+    os.utime(folder / "clock", (0, time.mktime((2027, month, 1, hour, 0, 0, 0, 0, -1))))
+
+
+def set_power(folder, status):
+    (folder / "BAT0").mkdir(exist_ok=True)
+    (folder / "BAT0" / "status").write_text(status)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(100)
+def test_a_volunteer_rests_outside_of_its_hours_and_on_battery(processes):
+    with ExitStack() as stack:
+        club = Club(processes, stack)
+        night = Volunteer(club, stack, "night")
+        night.limits("--hours", "20-8", "--memory", "1G")
+        set_clock(processes.folder, 12)
+        night.start()
+        until(club.net.nodes)
+        night.rests("resting until Monday 20:00")
+        set_clock(processes.folder, 23)
+        until(lambda: not club.node("night").paused)
+        assert club.node("night").capabilities.memory_bytes == 1 << 30
+        set_power(processes.folder, "Discharging")
+        night.rests("battery")
+
+
 @pytest.mark.trial(long=True)
-@pytest.mark.skipif(sys.platform != "linux", reason="it imitates the power supply of Linux")
 @pytest.mark.timeout(400)
 def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_and_traffic(processes):
-    def clock(hour, month=3):
-        (processes.folder / "clock").touch()
-        os.utime(processes.folder / "clock", (0, time.mktime((2027, month, 1, hour, 0, 0, 0, 0, -1))))
-
-    def power(status):
-        (processes.folder / "BAT0").mkdir(exist_ok=True)
-        (processes.folder / "BAT0" / "status").write_text(status)
-
+    clock, power = partial(set_clock, processes.folder), partial(set_power, processes.folder)
     with ExitStack() as stack:
         club = Club(processes, stack)
         day, night = Volunteer(club, stack, "day"), Volunteer(club, stack, "night")

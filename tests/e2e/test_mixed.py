@@ -93,26 +93,31 @@ def club(processes):
         yield Club(processes, stack)
 
 
-@pytest.mark.trial(long=True)
+@pytest.mark.trial
 @portable_machine
 @pytest.mark.timeout(400)
-def test_three_cpu_types_compute_the_bits_of_one_pnode_by_default(club):
-    kinds = {"native": NATIVE, "avx2": AVX2, "old": OLD}
+@pytest.mark.parametrize(
+    "others",
+    [{"old": OLD}, pytest.param({"avx2": AVX2, "old": OLD}, marks=pytest.mark.trial(long=True))],
+    ids=["two", "three"],
+)
+def test_several_cpu_types_compute_the_bits_of_one_pnode_by_default(club, others):
+    kinds = {"native": NATIVE, **others}
     for name, kernels in kinds.items():
         club.join(name, kernels)
-    wait_for_nodes(club.net, 3)
+    wait_for_nodes(club.net, len(kinds))
     offered = [club.node(name).capabilities for name in kinds]
     assert len({one.contributing_class for one in offered}) > 1
     assert len({one.portable_class for one in offered} - {""}) == 1
     club.trust("native")
     run = club.train()
     following = Following(run)
-    until(lambda: all(club.audits(run, name) for name in ("avx2", "old")))
+    until(lambda: all(club.audits(run, name) for name in others))
     following.until_further_step()
     stored = following.suspend()
     assert {audit["result"] for name in kinds for audit in club.audits(run, name)} == {"passed"}
     assert not following.all(ExactnessLost)
-    for name in ("avx2", "old"):
+    for name in others:
         club.joined[name].kill()
     until(lambda: sum(node.colour == "green" for node in club.net.nodes()) == 1)
     alone = club.train(stored)

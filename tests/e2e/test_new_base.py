@@ -25,7 +25,7 @@ from tests import other_base, small_qwen3
 from tests.chats import talk
 from tests.waiting import until
 
-pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(600)]
 
 TRAIN = "--data", "community", "--lora", "--lr", 0.03, "--batch-size", 4
 
@@ -154,6 +154,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert all(later[fact] == page[fact] for fact in ("origin", "licence", "authors", "vote"))
 
 
+@pytest.mark.trial(long=True)
 def test_a_command_that_ends_before_the_vote_says_how_to_go_on(club, monkeypatch):
     def fails(error):
         def call(*_, **__):
@@ -177,6 +178,7 @@ def test_a_command_that_ends_before_the_vote_says_how_to_go_on(club, monkeypatch
     assert re.search("outcome +open", club.run(*vote.split()))
 
 
+@pytest.mark.trial(long=True)
 def test_passages_are_trained_as_they_are_served_until_their_document_is_removed(club, tmp_path):
     net = club.net
     pool, fee = (

@@ -37,7 +37,7 @@ from tests.random_gguf import SMALL_MOE, write_random
 from tests.sources import ROOT
 from tests.waiting import until
 
-pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 150)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 150)]
 
 GIVEN = os.environ.get("POOL_GGUF")
 THREADS, PORT, STAGES = 2 if GIVEN else 1, 50050, 3
@@ -218,14 +218,29 @@ def check_downloads(pool, pnodes):
     )
 
 
-def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet, pool, founded, model, file):
-    memory_bytes = memory_for(
-        lambda pnodes: serving_forecast(model, pnodes)["placement"] is not None, file, BESIDE_SERVING
-    )
+@pytest.fixture(scope="module")
+def serving_bytes(model, file):
+    """The ``--memory`` of each of the three PNodes that serve the model."""
+    return memory_for(lambda pnodes: serving_forecast(model, pnodes)["placement"] is not None, file, BESIDE_SERVING)
+
+
+def test_three_pnodes_serve_within_their_memory_and_download_only_their_stages(pool, serving_bytes):
+    with watching(pool):
+        pool.add(STAGES, serving_bytes)
+        everybody = list(pool.pnodes)
+        assert pool.home.call(client.answer, TOKENS, 0)["pnodes"] == STAGES
+        check_downloads(pool, everybody)
+        for pnode in everybody:
+            pnode.sample_memory()
+    check_memory(everybody, serving_bytes, BESIDE_SERVING)
+
+
+@pytest.mark.trial(long=True)
+def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet, pool, founded, serving_bytes, file):
     large = founded("large", like=pool)
     with watching(pool), watching(large):
         large.add(1, 2 * file.stat().st_size + (1 << 30), f"--store {large.store}")
-        pool.add(STAGES, memory_bytes)
+        pool.add(STAGES, serving_bytes)
         report("the PNodes have joined")
         assert pool.home.call(client.answer, 2, 0)["pnodes"] == STAGES
         report("three PNodes have loaded the model")
@@ -250,7 +265,7 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
 
         everybody = list(pool.pnodes)
         for seed, lost in enumerate(everybody[: 1 if GIVEN else STAGES]):  # With the tiny model, each stage in turn.
-            pool.add(1, memory_bytes)
+            pool.add(1, serving_bytes)
             *_, spare = pool.pnodes
             everybody.append(spare)
             stages = {pnode: pnode.weights().keys() for pnode in pool.pnodes}
@@ -260,7 +275,7 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
             stages[spare] = stages.pop(lost)
             assert {pnode: pnode.weights().keys() for pnode in pool.pnodes} == stages
             assert found["tokens"] == large.home.call(client.answer, len(found["tokens"]), seed)["tokens"]
-    check_memory(everybody, memory_bytes, BESIDE_SERVING)
+    check_memory(everybody, serving_bytes, BESIDE_SERVING)
 
 
 def test_three_pnodes_take_lora_steps(pool, model, file):

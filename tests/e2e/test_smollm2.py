@@ -72,6 +72,23 @@ def peft_losses(model, batches, network, recipe):
     return losses
 
 
+@pytest.mark.trial
+@pytest.mark.timeout(400)
+def test_a_chat_model_learns_dates(tmp_path):
+    """Training and serving on int8 weights have the same bits on every CPU, so the result does not vary."""
+    steps, batch_size, known = 12, 4, examples(58)
+    train, unseen = known[: steps * batch_size], known[steps * batch_size :]
+    with LocalNetwork(tmp_path / "network", 1, 1) as local, dcnr.connect(local.address) as net:
+        net.add_release(dcnr.pretrained(published()), NAME)
+        dataset = net.add_data(train, like=NAME, split=0.0)
+        run = net.train(NAME, dataset, batch_size=batch_size, **TRAINING | {"steps": steps})
+        run.wait(progress=False)
+        before, after = net.evaluate([NAME, run.id], unseen)
+    assert before.exact_match <= 0.1
+    assert after.exact_match >= 0.5
+    assert after.loss < before.loss / 4
+
+
 @pytest.mark.trial(long=True)
 @pytest.mark.timeout(1200)
 def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers, peft, record_property):  # noqa: F811

@@ -10,14 +10,17 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.errors import NotAdmitted, Unreachable
+from dcnr.huggingface import read_pretrained
 from dcnr.membership.invite import parse_invite
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 from dcnr.transport.grpc.client import OrchestratorClient
+from tests import small_qwen3
 from tests.e2e.processes import Processes
 from tests.e2e.test_inference import PROMPT
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT, audited, signed
+from tests.metrics.scraping import free_address, get
 from tests.waiting import until
 
 LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"
@@ -58,8 +61,8 @@ class Club:
     def start_founder(self):
         self.founder = self._start("orchestrator", "orchestrator", "--charter", "charter.json")
 
-    def start_standby(self, name):
-        return self._start(name, "standby", self.invite, "--http", "127.0.0.1:0", *LIMITS)
+    def start_standby(self, name, http="127.0.0.1:0"):
+        return self._start(name, "standby", self.invite, "--http", http, *LIMITS)
 
     def start_pnode(self, name, *options, invite=None):
         return self._start(name, "pnode", "--bootstrap", invite or self.invite, "--threads", "1", *options)
@@ -93,6 +96,24 @@ def example(question):
 def submissions(child, key):
     listed = json.loads(call(child, m.ListSubmissions(key=key)).json)["submissions"]
     return sorted((one["example"]["prompt"][0]["content"], one["status"]) for one in listed)
+
+
+@pytest.mark.trial
+def test_a_standby_answers_while_the_founder_is_dead(processes, tmp_path):
+    club, http = Club(processes, "standby"), free_address()
+    standby = club.start_standby("standby", http)
+    trusted = json.loads(run("invite", "--trusted", "--json", "--network", club.founder.address).stdout)["invite"]
+    club.start_pnode("pnode", invite=trusted)
+    with dcnr.connect(club.founder.address) as client:
+        client.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
+        client.promote("base")
+        key = client.add_person("Ana").key
+    club.copied(standby)
+    until(lambda: call(standby, m.ListNodes()).nodes)
+    club.founder.kill()
+    request = {"model": "current", "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 4, "min_tokens": 4}
+    reply = json.loads(get(http, "/v1/chat/completions", json.dumps(request).encode(), Authorization=f"Bearer {key}"))
+    assert reply["usage"]["completion_tokens"] == 4
 
 
 @pytest.mark.trial

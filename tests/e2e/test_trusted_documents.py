@@ -24,7 +24,7 @@ async def add_document(address):
         await net.add_document(POOL)
 
 
-@pytest.mark.trial(long=True)
+@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path):
     options = {"untrusted": {1: ""}, "gateway": ("--listen", "127.0.0.1:0")}

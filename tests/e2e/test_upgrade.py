@@ -30,7 +30,7 @@ from tests.released import python_path
     [
         ("d1bf0d3", "da49331", ()),
         ("20ec03c", "20ec03c", ("--gradient-bits", "8", "--delay", "1")),
-        ("ad64d92", "ad64d92", ("--gradient-bits", "8")),
+        pytest.param("ad64d92", "ad64d92", ("--gradient-bits", "8"), marks=pytest.mark.trial(long=True)),
         ("4a2353c1", "4a2353c1", ("--gradient-bits", "8")),
     ],
     ids=["pipeline-parallel from 0.1", "data-parallel from 0.2", "data-parallel from 0.3", "data-parallel from 0.4"],

@@ -24,15 +24,32 @@ def test_a_seed_always_has_the_same_trace() -> None:
     assert first.trace_digest == second.trace_digest
 
 
-@pytest.mark.trial(long=True)
-@pytest.mark.timeout(600)
-def test_seeds_have_all_kinds_of_trouble_and_no_violation() -> None:
+def trouble_in(seeds: range) -> set[str]:
+    """Checks that no seed has a violation, and returns the kinds of trouble that have occurred."""
     seen: Counter[str] = Counter()
-    for seed in range(150):
+    for seed in seeds:
         result = run_standbys(seed)
         assert result.ok, f"seed {seed}: {result.violation}"
         seen.update(result.stats)
-    assert seen.keys() >= {"takeovers", "forks", "deleted stores", "queued withdrawals", "expiries", "refused keys"}
+    return set(seen)
+
+
+@pytest.mark.trial
+def test_ten_seeds_have_no_violation() -> None:
+    assert "takeovers" in trouble_in(range(10))
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(600)
+def test_seeds_have_all_kinds_of_trouble_and_no_violation() -> None:
+    assert trouble_in(range(150)) >= {
+        "takeovers",
+        "forks",
+        "deleted stores",
+        "queued withdrawals",
+        "expiries",
+        "refused keys",
+    }
 
 
 @pytest.mark.parametrize("home", ["up", "orchestrator"])
