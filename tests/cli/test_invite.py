@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from dcnr.errors import UnknownName
 from dcnr.ids import PeerId
 from dcnr.membership.invite import Invite, invite_id
 from dcnr.protocol import messages as m
@@ -41,6 +42,19 @@ def test_an_invite_is_revoked_by_itself_or_by_its_id(monkeypatch: pytest.MonkeyP
         assert dcnr("invite", "revoke", str(INVITE), "--members").stderr.startswith(said)
     assert "nothing to revoke" in dcnr("invite", "revoke", str(INVITE.place)).stderr
     assert len(revoked) == 4
+
+
+def test_an_invite_for_an_unknown_person_says_what_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    def tie(name: str, _invite: str) -> None:
+        raise UnknownName(f"there is no person {name!r}")
+
+    revoked: list[str] = []
+    client = SimpleNamespace(
+        invite=lambda *_: SimpleNamespace(invite="new"), tie_invite=tie, revoke_invite=lambda id, _: revoked.append(id)
+    )
+    monkeypatch.setattr("dcnr.cli.invite.open_client", lambda _: nullcontext(client))
+    assert "Add the person first:  dcnr people add 'Ben Li'" in dcnr("invite", "--for", "Ben Li").stderr
+    assert revoked == ["new"]
 
 
 def test_invites_that_are_valid_come_first_and_the_others_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:

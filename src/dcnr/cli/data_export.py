@@ -53,7 +53,7 @@ def export(
     if not examples:
         raise InvalidData(f"no example is approved yet; {pages[0].pending:,} waiting for review")
     held = set(pages[0].held_out_questions)
-    # `datasets` refuses splits whose messages have different keys.
+    # All messages get the same keys, so that the splits have one schema for readers of tables.
     defaults = {HAS_PASSAGES: False} if any(one and one.passages for one in completed) else {}
     counts = Counter({_SHEET: len(examples)})
     with whole_folder(folder) as fresh, ExitStack() as stack:
