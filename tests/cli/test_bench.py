@@ -189,7 +189,7 @@ def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.Mo
 
 def test_finetuning_is_not_compared_without_transformers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
-    with pytest.raises(Unavailable, match="pip install .*transformers"):
+    with pytest.raises(Unavailable, match=r"pip install .*transformers"):
         next(finetune.measure(1))
 
 
