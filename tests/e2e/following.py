@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dcnr.client.blocking import Client, Run
 from dcnr.errors import Unavailable
@@ -14,6 +14,9 @@ from tests.waiting import until
 
 ENDLESS = 10_000
 """The steps of such a session."""
+WORK_FOR_ALL: dict[str, Any] = {"batch_size": 48, "microbatches": 48}
+"""Options for a test that waits for a contributor's audit. The updater finishes a few tiny microbatches before the others have loaded the
+step's weights, so that they would get work only by chance."""
 Kind = TypeVar("Kind")
 
 

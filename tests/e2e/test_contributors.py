@@ -34,14 +34,14 @@ def client(local: LocalNetwork) -> Iterator[Client]:
         yield connected
 
 
-def train(client: Client, steps: int = ENDLESS, delay: int = 0) -> Run:
+def train(client: Client, steps: int = ENDLESS, delay: int = 0, *, batch_size: int = 12, microbatches: int = 6) -> Run:
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     return client.train(
         dcnr.templates.gpt(layers=1, dim=64, heads=2, vocab=64, context=16, dropout=0.1),
         data={"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
         steps=steps,
-        batch_size=12,
-        microbatches=6,
+        batch_size=batch_size,
+        microbatches=microbatches,
         schedule=dcnr.Constant(),  # So sessions of any length begin with the same steps.
         gradient_bits=8,
         delay=delay,

@@ -15,6 +15,7 @@ from dcnr.cli.main import app
 from dcnr.membership.names import Names
 from dcnr.session.events import CheckpointCommitted
 from dcnr.verification.session import collect, recompute
+from tests.e2e.following import WORK_FOR_ALL
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_contributors import train
 from tests.e2e.test_misbehaving import found_community, processes
@@ -82,7 +83,7 @@ def test_a_wrong_sum_of_gradients_never_counts_and_is_proven(processes: Processe
             found = (json.loads(event.data) for event in client.events() if event.kind == "audited")
             return [audit for audit in found if audit["peer"] == peer]
 
-        run = train(client, 100_000)
+        run = train(client, 100_000, **WORK_FOR_ALL)
         until(lambda: audited(stranger.peer))
         passed = audited(stranger.peer)[0]
         assert (passed["result"], passed["auditors"]) == ("passed", [trusted.peer])

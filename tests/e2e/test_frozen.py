@@ -29,7 +29,7 @@ from dcnr.verification.evidence_sum import recompute_sum
 from dcnr.verification.session import collect, recompute
 from dcnr.verification.session_child import NetworkRows
 from tests import small_gpt2
-from tests.e2e.following import ENDLESS, Following, recorded
+from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following, recorded
 from tests.e2e.processes import Processes, hosts, wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes
 from tests.e2e.test_releases import Half
@@ -179,7 +179,8 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
         if memory == "1G":
             processes.start("stranger", *joined)
         # Until the first checkpoint is due, a rollback can also undo the steps that were settled before an auditor had joined.
-        run = train(client, tmp_path, precision=precision, checkpoint_every=ENDLESS)
+        options = WORK_FOR_ALL if memory == "1G" else {}
+        run = train(client, tmp_path, precision=precision, checkpoint_every=ENDLESS, **options)
         if memory != "1G":  # Auditors with more room come after the placement, or they would hold the whole model.
             Following(run).until_step(1)
             processes.start("stranger", *joined)

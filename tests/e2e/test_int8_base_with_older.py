@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.errors import Refused
-from tests.e2e.following import ENDLESS, Following
+from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
 from tests.e2e.test_misbehaving import found_community, processes
@@ -59,7 +59,7 @@ def test_version_0_3_leaves_the_session_and_its_evidence_alone(
         processes.start("honest", *joined)
         liar = processes.start("liar", *joined, "--misbehave", "scaled")
         base, lora = client.add_release(BASE).release.name, dcnr.LoRA(rank=2, base_precision="int8")
-        options = {"batch_size": 6, "microbatches": 3, "eval_every": 0, "schedule": dcnr.Constant()}
+        options = WORK_FOR_ALL | {"eval_every": 0, "schedule": dcnr.Constant()}
         session = client.train(base, str(tmp_path / "chats.jsonl"), lora=lora, steps=ENDLESS, **options).id
         until(lambda: audits(client, liar.peer, "failed"))
         evidence = audits(client, liar.peer, "failed")[0]["evidence"]

@@ -25,7 +25,7 @@ from dcnr.protocol.registration import NO_TORCH
 from dcnr.runtime.supervisor import Child, LocalNetwork
 from dcnr.session.events import Waiting
 from tests import small_qwen3
-from tests.e2e.following import Following
+from tests.e2e.following import WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import assert_bits_of_the_oracle, audits
 from tests.e2e.test_inference import ENDLESS, as_long_as, written
@@ -112,7 +112,7 @@ def test_it_audits_and_checks_evidence_beside_pnodes_with_torch(processes: Proce
         until(lambda: any(node.operator for node in client.nodes()))
         light, heavy = start_light(processes, "light", invite), start_pnode(processes, "heavy", invite)
         liar = start_pnode(processes, "liar", invite, "--misbehave", "scaled")
-        run = train(client, tmp_path, checkpoint_every=1_000_000)
+        run = train(client, tmp_path, checkpoint_every=1_000_000, **WORK_FOR_ALL)
         until(lambda: audits(client, liar.peer, "failed"))
         until(lambda: audits(client, light.peer, "passed") and audits(client, heavy.peer, "passed"))
         Following(run).until_further_step()
