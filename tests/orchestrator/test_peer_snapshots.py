@@ -145,6 +145,30 @@ def test_the_manifest_of_a_mark_does_not_follow_a_commit_that_is_being_invalidat
     assert manifest(stage, entries(stage)[-1]).previous is None
 
 
+def test_a_commit_completes_at_the_step_of_a_peer_snapshot_whose_keepers_are_lost() -> None:
+    """The owner still knows the snapshot while the steps are computed again, and must not take the commit's states for its."""
+    stage = a_stage(12)
+    mark = marked(stage, 5)
+    owner = owner_at(stage)
+    for process in stage.pnodes:
+        stage.kill(process)
+    known_at_the_commit = []
+
+    def early(step: int) -> bool:
+        if step == mark.step:
+            known_at_the_commit.append(newest(stage).step)
+        return step == mark.step
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner.checkpoints, "_early", early)
+        patch.setattr(owner.peer_snapshots, "_take", lambda step: False)
+        for process in stage.pnodes:
+            stage.start(process)
+        stage.run_till(lambda: owner.state.newest().step == mark.step, "the commit")
+    assert set(known_at_the_commit) == {mark.step}
+    finished_well(stage)
+
+
 def test_without_a_loss_the_store_hears_nothing_of_marks() -> None:
     stage = a_stage(checkpoint_every=10)
     marked(stage, 25)
