@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -17,7 +18,7 @@ from dcnr.protocol.messages import AuditTally, Unaudited
 from dcnr.session.recipe import SGD, AdamW, Muon, Optimizer
 from dcnr.session.record import Record
 from tests.cli.test_nodes import node
-from tests.client.fake import info, session_record
+from tests.client.fake import RECORD, info, session_record
 
 
 def tally(peer: str, intervals: int, audited: int) -> AuditTally:
@@ -30,43 +31,49 @@ def tally(peer: str, intervals: int, audited: int) -> AuditTally:
     )
 
 
+def shown(*audits: AuditTally, step: int, settled_steps: int, **more: Any) -> dict[str, str]:
+    session = info(audits=audits, step=step, settled_steps=settled_steps, record=RECORD.to_bytes(), **more)
+    return audits_in_words(audit_facts(session))
+
+
 def test_the_chance_to_find_a_liar_is_that_of_a_pnode_that_took_part_all_the_time() -> None:
-    info: Any = SimpleNamespace(audits=(tally("a", 300, 30), tally("b", 100, 10)), unaudited=())
-    audits = audit_facts(info)
-    assert audits["found_if_one_of_10"] == pytest.approx(1 - 0.99**300)
-    assert audits_in_words(audits) == {
-        "audits": "400 of 4,000 settled steps (10.0%), counted for each PNode",
+    assert shown(tally("a", 300, 30), tally("b", 100, 10), step=3000, settled_steps=3000) == {
+        "audits": "10.0% of the work of 3,000 steps (400 of 4,000 settled steps, counted for each PNode)",
         "wrong results are found": "with a probability of 95.1% if one of 10 intervals is wrong, and of 25.9% if one of 100 is",
     }
 
 
-def test_no_chance_is_given_if_everything_was_computed_again() -> None:
-    info: Any = SimpleNamespace(audits=(tally("a", 2, 2), tally("b", 1, 1)), unaudited=())
-    assert audits_in_words(audit_facts(info)) == {
-        "audits": "30 of 30 settled steps (100.0%), counted for each PNode",
-        "wrong results are found": "certainly, because other PNodes have computed all these steps, too",
+def test_wrong_results_are_found_certainly_if_all_steps_were_computed_again() -> None:
+    words = shown(tally("a", 2, 2), tally("b", 1, 1), step=20, settled_steps=20)
+    assert words.keys() == {"audits", "wrong results are found"}
+    assert words["audits"].startswith("100% of the work of 20 steps")
+    assert words["wrong results are found"].startswith("certainly")
+
+
+def test_steps_that_are_not_settled_count_as_not_audited() -> None:
+    assert shown(tally("a", 1, 1), step=120, settled_steps=10) == {
+        "audits": "8.3% of the work of 120 steps (10 of 10 settled steps, counted for each PNode)",
+        "not settled": "110 of 120 steps, whose audits are not over or were cancelled",
+        "wrong results are found": "so far only in the settled steps, all of which other PNodes have computed, too",
     }
 
 
 @pytest.mark.parametrize(
-    ("audits", "shown"),
-    [
-        ((), "none: no step is settled yet, or the network has no community"),
-        ((tally("a", 3, 0),), "none of 30 settled steps, counted for each PNode"),
-    ],
+    ("audited", "settled_steps"), [(9_999, 100_000), (10_000, 0)], ids=["almost all", "older orchestrator"]
 )
-def test_a_session_without_audits_says_so(audits: tuple[AuditTally, ...], shown: str) -> None:
-    info: Any = SimpleNamespace(audits=audits, unaudited=())
-    assert audits_in_words(audit_facts(info)) == {"audits": shown}
+def test_nothing_reads_as_certain_that_is_not(audited: int, settled_steps: int) -> None:
+    text = str(shown(tally("a", 10_000, audited), step=100_000, settled_steps=settled_steps))
+    assert not re.search(r"certainly|100(\.0)?%", text), text
+
+
+def test_a_session_without_audits_says_so() -> None:
+    assert shown(step=5, settled_steps=0) == {"audits": "none: no step is settled yet, or the network has no community"}
 
 
 def test_it_says_why_steps_could_not_be_audited() -> None:
     unaudited = Unaudited(obstacle="traffic", steps=2_000), Unaudited(obstacle="a reason of a later release", steps=1)
-    info: Any = SimpleNamespace(audits=(tally("a", 300, 0),), unaudited=unaudited)
-    audits = audit_facts(info)
-    assert audits["unaudited"] == {"traffic": 2_000, "a reason of a later release": 1}
-    assert audits_in_words(audits) == {
-        "audits": "none of 3,000 settled steps, counted for each PNode",
+    assert shown(tally("a", 300, 0), step=3000, settled_steps=3000, unaudited=unaudited) == {
+        "audits": "0.0% of the work of 3,000 steps (0 of 3,000 settled steps, counted for each PNode)",
         "could not be audited": "2,000 steps: a PNode had received more than it keeps for auditors; 1 step: a reason of a later release",
     }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -247,3 +248,16 @@ def test_nothing_is_lost_however_the_rounds_of_orchestrators_mix(seed: int) -> N
         office.look()
         assert office.ledger.to_json() == late.ledger.to_json()
         assert office.ledger.records[A].credit_flops == 1000 * steps
+
+
+def test_the_figures_of_a_session_include_what_is_not_written_yet() -> None:
+    office, session = Office({}), work(1).session
+    placed: Any = SimpleNamespace(instance=2, base=SimpleNamespace(step=0))
+    office.settle(work(1))
+    office.settle(work(1), work(2), replace(work(3, "unaudited"), obstacle="memory"), after_s=0.0)
+    accrued = [replace(work(1, "unaudited", B), last=4)]
+    tallies = office.ledger.audits(session, accrued)
+    assert [(tally.steps, tally.audited_steps) for tally in tallies] == [(3, 2), (4, 0)]
+    assert [(each.obstacle, each.steps) for each in office.ledger.unaudited(session)] == [("memory", 1)]
+    assert office.ledger.settled_steps(session, placed, accrued) == 4
+    assert office.ledger.sessions[session][A].steps == 1, "the written ledger is unchanged"

@@ -249,3 +249,18 @@ def test_the_chance_to_find_a_liar() -> None:
     assert detection_probability(1.0, 1.0, 1) == 1.0
     assert detection_probability(0.04, 0.1, 250) == pytest.approx(1 - 0.996**250)
     assert detection_probability(0.0, 0.1, 1000) == detection_probability(0.5, 0.1, 0) == 0.0
+
+
+def test_a_settled_step_counts_once_and_not_after_a_rollback() -> None:
+    found, session = ledger(work(1, 10), work(1, 10, peer=B), work(21, 30)), work(1, 1).session
+    assert found.coverage[session].count(instance=2, base_step=0) == 20
+    assert found.coverage[session].count(instance=3, base_step=5) == 5
+    found.add(entry(2, replace(work(6, 8), instance=Instance(3)), work(31, 40)))
+    assert found.coverage[session].count(instance=3, base_step=5) == 8
+
+
+@pytest.mark.parametrize("omitted", ["", "coverage"], ids=["this version", "earlier release"])
+def test_the_settled_steps_are_restored_from_a_snapshot(omitted: str) -> None:
+    found, restored = ledger(work(1, 10), work(5, 12, peer=B), work(21, 30)), Ledger(LIMITS)
+    restored.add(entry(2, ledger={key: value for key, value in found.to_json().items() if key != omitted}))
+    assert restored.coverage == found.coverage != {}

@@ -85,6 +85,8 @@ class SessionInfo(Message):
     """Name under which the model was imported, shown in place of the generated ``network_name``; '' = it was not imported."""
     init_release: str = ""
     """The name of the release with whose weights the session began; '' = none."""
+    settled_steps: int = 0
+    """Number of the session's steps whose audits are over. 0 with ``audits`` = the orchestrator may be too old to send it."""
 
     @property
     def shown_model(self) -> str:

@@ -10,7 +10,7 @@ step counts once.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import pairwise
@@ -20,6 +20,7 @@ from dcnr.config import Limits
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.session.documents import field_values, parsing
+from dcnr.trust.coverage import Coverage
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)
@@ -214,6 +215,8 @@ class Ledger:
         """Audit counts per PNode of the most recently active sessions, the newest last."""
         self.obstacles: dict[SessionId, dict[str, int]] = {}
         """Number of steps that could not be audited, by session and reason."""
+        self.coverage: dict[SessionId, Coverage] = {}
+        """The settled steps of each of ``sessions``."""
         self._settled: dict[_SettledKey, _Settled] = {}
         self._suspected: dict[PeerId, int] = {}
         """Number of audits that each suspected PNode must still pass to be cleared."""
@@ -255,6 +258,18 @@ class Ledger:
         before = self._spans(work)
         return _merged(before, _span_of(work)) == before
 
+    def preview(self, session: SessionId, works: Sequence[SettledWork]) -> Ledger:
+        """Returns a ledger with the figures of one session as they will be when ``works`` of it are written. This one stays as it is."""
+        preview = Ledger(self._limits)
+        preview.sessions[session] = dict(self.sessions.get(session, {}))
+        preview.obstacles[session] = dict(self.obstacles.get(session, {}))
+        preview.coverage[session] = self.coverage.get(session, Coverage())
+        places = ((work.session, work.instance, work.peer) for work in works)
+        preview._settled = {place: self._settled[place] for place in places if place in self._settled}
+        for work in works:
+            preview._settle(work, 0)
+        return preview
+
     # --- entries --------------------------------------------------------------------------------------------
 
     def add(self, entry: LedgerEntry) -> None:
@@ -270,6 +285,7 @@ class Ledger:
         for session in list(self.sessions)[:-SESSIONS_MOST]:
             del self.sessions[session]
             self.obstacles.pop(session, None)
+            self.coverage.pop(session, None)
 
     def _settle(self, work: SettledWork, unix_s: int) -> None:
         before = self._spans(work)
@@ -291,6 +307,8 @@ class Ledger:
             audited_intervals=tally.audited_intervals + (audited > 0),
         )
         self.sessions[work.session] = tallies
+        coverage = self.coverage.get(work.session, Coverage())
+        self.coverage[work.session] = coverage.with_steps(work.instance, work.first, work.last)
         if work.obstacle and steps:
             obstacles = self.obstacles.setdefault(work.session, {})
             obstacles[work.obstacle] = obstacles.get(work.obstacle, 0) + steps
@@ -363,6 +381,7 @@ class Ledger:
                 for place, settled in self._settled.items()
             ],
             "obstacles": {session: dict(counts) for session, counts in self.obstacles.items()},
+            "coverage": {session: [c.instance, list(map(list, c.ranges))] for session, c in self.coverage.items()},
         }
 
     def _restore(self, value: Mapping[str, Any]) -> None:
@@ -382,6 +401,14 @@ class Ledger:
                 SessionId(_name(session)): {_name(obstacle): _count(steps) for obstacle, steps in counts.items()}
                 for session, counts in value.get("obstacles", {}).items()  # Earlier releases write none.
             }
+            coverage = {
+                SessionId(_name(session)): _coverage(parts) for session, parts in value.get("coverage", {}).items()
+            }
+        if "coverage" not in value:  # Earlier releases write none, but the spans have the recent steps.
+            for session, instance, peer in sorted(settled):
+                for span in settled[session, instance, peer].spans if session in sessions else ():
+                    coverage[session] = coverage.get(session, Coverage()).with_steps(instance, span.first, span.last)
+        self.coverage = coverage
         self.records, self.sessions, self.obstacles, self._settled = records, sessions, obstacles, settled
 
 
@@ -485,6 +512,11 @@ def _failure(parts: Any) -> AuditFailure:
 def _tally(parts: Any) -> Tally:
     steps, audited_steps, intervals, audited_intervals = map(_count, parts)
     return Tally(steps=steps, audited_steps=audited_steps, intervals=intervals, audited_intervals=audited_intervals)
+
+
+def _coverage(parts: Any) -> Coverage:
+    instance, ranges = parts
+    return Coverage(instance=_count(instance), ranges=tuple((_count(first), _count(last)) for first, last in ranges))
 
 
 def _span(parts: Any) -> _SettledSteps:

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo
 
+_ALMOST_ALL = 0.999
+"""The largest share that is shown with one decimal and does not read as 100 %."""
+
 
 def session_facts(info: SessionInfo) -> dict[str, Any]:
     from dcnr.session.record import Record
@@ -37,6 +40,7 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
 
 def audit_facts(info: SessionInfo) -> dict[str, Any]:
     """Returns a session's audit coverage, and the chance of catching a PNode that cheats in 10 % or 1 % of its auditable step ranges."""
+    from dcnr.session.record import Record
     from dcnr.trust.ledger import detection_probability
 
     intervals, audited = (
@@ -44,6 +48,9 @@ def audit_facts(info: SessionInfo) -> dict[str, Any]:
     )
     longest = max((tally.intervals for tally in info.audits), default=0)
     return {
+        "session_steps": info.step,
+        "settled_steps": min(info.settled_steps, info.step),
+        "mixed": Record.from_bytes(info.record).recipe.mixed,
         "steps": sum(tally.steps for tally in info.audits),
         "audited_steps": sum(tally.audited_steps for tally in info.audits),
         "found_if_one_of_10": detection_probability(audited / intervals, 0.1, longest) if audited else 0.0,
@@ -61,23 +68,42 @@ def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
         for name, steps in audits["unaudited"].items()
     ]
     not_possible = {"could not be audited": "; ".join(reasons)} if reasons else {}
-    if not audits["audited_steps"]:
-        if audits["steps"]:
-            return {"audits": f"none of {audits['steps']:,} settled steps, counted for each PNode", **not_possible}
+    steps, settled = audits["session_steps"], audits["settled_steps"]
+    if not audits["steps"]:
         return {"audits": "none: no step is settled yet, or the network has no community", **not_possible}
-    share = audits["audited_steps"] / audits["steps"]
-    if audits["audited_steps"] == audits["steps"]:
-        detection = "certainly, because other PNodes have computed all these steps, too"
+    counts = f"{audits['audited_steps']:,} of {audits['steps']:,} settled steps, counted for each PNode"
+    if not settled:  # The orchestrator is too old to say, or the session has returned to its beginning.
+        words = {"audits": f"{counts}; the session has {steps:,} steps"}
     else:
-        detection = (
-            f"with a probability of {audits['found_if_one_of_10']:.1%} if one of 10 intervals is wrong, and of "
-            f"{audits['found_if_one_of_100']:.1%} if one of 100 is"
+        share = audits["audited_steps"] / audits["steps"] * settled / steps
+        words = {"audits": f"{_percent(share)} of the work of {steps:,} step{'s' * (steps != 1)} ({counts})"}
+        if settled < steps:
+            words["not settled"] = (
+                f"{steps - settled:,} of {steps:,} steps, whose audits are not over or were cancelled"
+            )
+    words |= not_possible
+    if audits["audited_steps"]:
+        words["wrong results are found"] = _detection(audits)
+    return words
+
+
+def _detection(audits: dict[str, Any]) -> str:
+    """Says how likely the audits of a session have found a PNode that cheats."""
+    whole = audits["settled_steps"] == audits["session_steps"]
+    if audits["audited_steps"] < audits["steps"]:
+        return (
+            f"{'' if whole else 'in the settled steps, '}with a probability of {_percent(audits['found_if_one_of_10'], certain=False)} "
+            f"if one of 10 intervals is wrong, and of {_percent(audits['found_if_one_of_100'], certain=False)} if one of 100 is"
         )
-    return {
-        "audits": f"{audits['audited_steps']:,} of {audits['steps']:,} settled steps ({share:.1%}), counted for each PNode",
-        **not_possible,
-        "wrong results are found": detection,
-    }
+    if not whole:
+        return "so far only in the settled steps, all of which other PNodes have computed, too"
+    beyond = " beyond the tolerance" if audits["mixed"] else ""
+    return f"certainly{beyond}, unless a PNode and its auditor cheat alike: other PNodes have computed all steps, too"
+
+
+def _percent(share: float, *, certain: bool = True) -> str:
+    """Formats a share, without rounding it up to 100 %. ``certain``: a share of 1 is exact, and not a rounded probability."""
+    return "100%" if certain and share == 1 else f"{min(share, _ALMOST_ALL):.1%}"
 
 
 def in_words(value: object) -> str:

@@ -22,7 +22,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.session.documents import parsing
-from dcnr.session.log import signed_from_json, signed_to_json
+from dcnr.session.log import SessionState, signed_from_json, signed_to_json
 from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
 from dcnr.trust.verdict import FAILED
 
@@ -123,15 +123,24 @@ class StoredLedger(Ledger):
             entries=tuple(self.stored.values()) if entries else (),
         )
 
-    def audits(self, session: SessionId) -> tuple[m.AuditTally, ...]:
+    def _with_unwritten(self, session: SessionId, accrued: Iterable[SettledWork]) -> Ledger:
+        """The figures of a session, including its work that is queued here, and that which its owner has ``accrued`` for the queue."""
+        return self.preview(session, [*(work for work in self._waiting if work.session == session), *accrued])
+
+    def audits(self, session: SessionId, accrued: Iterable[SettledWork] = ()) -> tuple[m.AuditTally, ...]:
         """The audit counts of a session, by PNode."""
-        tallies = sorted(self.sessions.get(session, {}).items())
+        tallies = sorted(self._with_unwritten(session, accrued).sessions[session].items())
         return tuple(m.AuditTally(peer=peer, **asdict(tally)) for peer, tally in tallies)
 
     def unaudited(self, session: SessionId) -> tuple[m.Unaudited, ...]:
         """Why steps of a session could not be audited."""
-        counts = self.obstacles.get(session, {})
+        counts = self._with_unwritten(session, ()).obstacles[session]
         return tuple(m.Unaudited(obstacle=obstacle, steps=steps) for obstacle, steps in sorted(counts.items()))
+
+    def settled_steps(self, session: SessionId, state: SessionState, accrued: Iterable[SettledWork]) -> int:
+        """Number of a session's steps whose audits are over, without those that the placement of ``state`` computes again."""
+        coverage = self._with_unwritten(session, accrued).coverage[session]
+        return coverage.count(instance=state.instance, base_step=state.base.step)
 
     def faults(self, session: SessionId) -> tuple[m.Fault, ...]:
         """PNodes that were quarantined for their work in a session, the first one first."""

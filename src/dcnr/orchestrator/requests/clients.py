@@ -114,7 +114,7 @@ class Clients:
 
     def _info(self, owner: Owner) -> m.SessionInfo:
         peer, addresses = self._owner_address(owner)
-        state = owner.state
+        state, accrued = owner.state, owner.contributor_trust.accrued()
         return m.SessionInfo(
             session=owner.id,
             network=owner.network.id,
@@ -139,7 +139,8 @@ class Clients:
             name=owner.record.name,
             validation=json.dumps(validation) if (validation := owner.validation()) else "",
             twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.standbys.items()),
-            audits=() if self._ledger is None else self._ledger.audits(owner.id),
+            audits=() if self._ledger is None else self._ledger.audits(owner.id, accrued),
+            settled_steps=0 if self._ledger is None else self._ledger.settled_steps(owner.id, state, accrued),
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),
             learning_rate=owner.recipe.newest_rate,

@@ -126,6 +126,10 @@ class ContributorTrust:
         if effects.now - self._settled_at > effects.limits.ledger_interval_s:
             self.settle()
 
+    def accrued(self) -> list[SettledWork]:
+        """The contributors' work that the next :meth:`settle` gives to the ledger."""
+        return list(self._credit.values())
+
     def settle(self) -> None:
         """Append to the ledger the contributors' credit that has accumulated since the last call."""
         works, self._credit, self._settled_at = self._credit, {}, self._session.effects.now
