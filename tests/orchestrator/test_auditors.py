@@ -25,12 +25,12 @@ PATIENCE_S = 60.0
 MODEL = analyse(mlp(4, [4], 4).definition())
 
 
-def node(operator: str = "", numeric_class: str = "one", *, reserved: bool = False) -> Any:
+def node(operator: str = "", numeric_class: str = "one", *, reserved: bool = False, memory_bytes: int = 100) -> Any:
     return SimpleNamespace(
         available=True,
         paused=False,
         operator=operator,
-        capabilities=SimpleNamespace(numeric_class=numeric_class),
+        capabilities=SimpleNamespace(numeric_class=numeric_class, memory_bytes=memory_bytes),
         reserved={"a session": 1} if reserved else {},
         pulse=SimpleNamespace(shift=lambda gap_s, now: None),
     )
@@ -95,6 +95,14 @@ def test_an_audit_waits_while_everybody_who_could_is_busy(monkeypatch: pytest.Mo
     assert office.found == []
     office.end(running)
     assert office.found == ["auditor", "auditor"], "nobody has begun with the first one"
+
+
+def test_an_auditor_needs_the_memory_and_one_that_is_full_bars_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = {"small": node("y", memory_bytes=99), "full": node("x"), "busy": node("x", reserved=True)}
+    office = Office(monkeypatch, audited=node(), **nodes)
+    office.find(memory_bytes=100, full=["full"])
+    office.find(memory_bytes=101)
+    assert office.found == ["busy", None]
 
 
 def test_an_audit_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,6 +193,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         draws=[None],
         outcomes=[AuditorOutcome(auditor=PeerId("first"), **said)],
         across=None,
+        memory_bytes=0,
     )
     Flows().start(Verdicts(context, ended=lambda: True).of_host(audit))
     assert [wanted.decides for wanted in found] == [decides]

@@ -20,13 +20,14 @@ PASSED, FAILED, WITHHELD, UNAUDITED = "passed", "failed", "withheld", "unaudited
 CONSISTENT = "consistent"
 """Verdict when an auditor of another numeric class found only rounding differences. It does not count as a passed audit."""
 
-TRAFFIC, BEHIND, BUSY, NOBODY = "traffic", "behind", "busy", "nobody"
+TRAFFIC, BEHIND, BUSY, NOBODY, MEMORY = "traffic", "behind", "busy", "nobody", "memory"
 UNTRUSTED, UNDECIDED, GONE, UNREACHABLE = "untrusted", "undecided", "gone", "unreachable"
 OBSTACLES: Mapping[str, str] = {
     TRAFFIC: "a PNode had received more than it keeps for auditors",
     BEHIND: "the audits of earlier steps took too long",
     BUSY: "all PNodes that could compute them again were computing other audits",
-    NOBODY: "there was no other PNode of the same numeric class, with enough memory and, if there are several, of another operator",
+    NOBODY: "there was no other PNode of the same numeric class and, if there are several, of another operator",
+    MEMORY: "no other suitable PNode had enough free memory for the pipeline stage",
     UNTRUSTED: "another PNode got a different result, but no trusted PNode could confirm it, so nobody was accused "
     "(an operator of the community certifies one with `dcnr trust issue`)",
     UNDECIDED: "auditors were lost or too slow, did not get the data, or disagreed with each other",
@@ -48,6 +49,8 @@ class AuditorOutcome:
     """Whether the audited PNode failed to hand over the tensors that it had received."""
     unreachable: bool = False
     """Whether the auditor could not connect to the audited PNode. The fault may be its own, so this never counts as ``withheld``."""
+    no_room: bool = False
+    """Whether the auditor has refused the audit for lack of free memory."""
     gone: bool = False
     """Whether no peer could supply the states from before the first audited step."""
     late: bool = False

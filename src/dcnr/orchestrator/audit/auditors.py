@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.flow import Asked
@@ -23,7 +23,7 @@ from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
-from dcnr.trust.verdict import AuditorOutcome
+from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome
 
 LATE_MOST = 2
 """Number of timed-out audits that is no accident: of different PNodes by one auditor, or of one PNode by different auditors."""
@@ -34,22 +34,31 @@ EXCUSES_MOST = 6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AuditorQuery:
-    """The requirements for the next auditor of an audit."""
+class AuditorRequirements:
+    """What a PNode needs to audit a pipeline stage."""
 
-    session: SessionId
     network: Network
     numeric_class: str
     """Numeric class of the audited PNode."""
-    draw: Draw
     excluded: Sequence[PeerId]
     """PNodes that may not audit, nor may others of their operators unless there is only one: first the audited one, then those that have computed the same."""
+    across: bool = False
+    """Whether the auditor must be of another numeric class than the audited PNode."""
+    memory_bytes: int = 0
+    full: Sequence[PeerId] = ()
+    """PNodes that have refused this audit for lack of free memory. Others of their operators may still audit."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditorQuery(AuditorRequirements):
+    """The requirements for the next auditor of an audit, and the preferences among the PNodes that meet them."""
+
+    session: SessionId
+    draw: Draw
     trusted: bool
     """Whether to prefer a trusted PNode as the auditor, because two untrusted ones may belong to the same person."""
     decides: bool = False
     """Whether to wait for a trusted auditor even if others are free, because only a trusted one can break a tie."""
-    across: bool = False
-    """Whether the auditor must be of another numeric class than the audited PNode."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -148,9 +157,20 @@ class Auditors:
 
         return Asked(ask)
 
-    def has(self, query: AuditorQuery) -> bool:
+    def has(self, requirements: AuditorRequirements) -> bool:
         """Whether any PNode, busy or not, meets the requirements for an auditor."""
-        return bool(self._suitable(query))
+        return bool(self._suitable(requirements))
+
+    def has_with_room(self, requirements: AuditorRequirements) -> bool:
+        """Whether any PNode meets the requirements for an auditor with the memory that sessions and replicas have not reserved."""
+        nodes = self._effects.nodes
+        free = (nodes.free_bytes(nodes[peer], None, requirements.network) for peer in self._suitable(requirements))
+        return any(free_bytes >= requirements.memory_bytes for free_bytes in free)
+
+    def shortage(self, requirements: AuditorRequirements) -> str:
+        """Why no PNode can be the auditor, as a key of ``OBSTACLES``: the suitable ones lack memory, or there are none."""
+        of_any_size = replace(requirements, memory_bytes=0, full=())
+        return MEMORY if self.has(of_any_size) or self.has(replace(of_any_size, across=False)) else NOBODY
 
     def _answer_searches(self) -> None:
         """Ends the searches for an auditor that need not wait any longer, oldest first."""
@@ -173,7 +193,7 @@ class Auditors:
         search.then(min(useful or free, key=partial(self._order, query), default=None))
         return True
 
-    def _suitable(self, query: AuditorQuery) -> list[PeerId]:
+    def _suitable(self, query: AuditorRequirements) -> list[PeerId]:
         """The PNodes that could compute an audit, whether or not they are busy."""
         nodes, audited = self._effects.nodes, query.excluded[0]
         operators = {nodes[peer].operator for peer in query.excluded if peer in nodes} - {""}
@@ -185,6 +205,8 @@ class Auditors:
             for peer, node in nodes.items()
             if node.available
             and peer not in query.excluded
+            and peer not in query.full
+            and node.capabilities.memory_bytes >= query.memory_bytes
             and node.operator not in operators
             and not lacks_torch(query.network, node.capabilities)
             and (offer_for(query.network, node.capabilities).numeric_class != query.numeric_class) == query.across

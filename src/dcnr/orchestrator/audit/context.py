@@ -9,6 +9,7 @@ from typing import Protocol
 from dcnr.ids import PeerId, SessionId
 from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.audit.pipeline.audit import audit_window
 from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
@@ -17,6 +18,7 @@ from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import SessionState
+from dcnr.session.memory import hosted_bytes
 from dcnr.session.record import Record
 
 
@@ -82,6 +84,11 @@ class AuditContext:
     def wanted(self) -> bool:
         """Whether hosts must sign receipts: only in pipeline-parallel training in a community."""
         return self.effects.community is not None and not self.log.state.data_parallel
+
+    def auditor_bytes(self, state: SessionState, host: PeerId) -> int:
+        """The memory that an auditor needs to recompute the stage of ``host`` in the placement of ``state``."""
+        recipe, vnodes = self.record().recipe, [vnode for vnode, peer in state.spots().items() if peer == host]
+        return hosted_bytes(self.network, recipe, vnodes, recipe.rows, audit_window(state), training=True)
 
     def segments(self, state: SessionState) -> tuple[Segment, ...]:
         """The segments into which the placement of ``state`` divides the model."""

@@ -94,7 +94,9 @@ class AuditFindings:
             "last": interval.kept.step,
             "result": result,
             "auditors": list(auditors),
-            "reason": next((outcome.reason for outcome in reversed(outcomes) if outcome.reason), "")
+            "reason": next(
+                (outcome.reason for outcome in reversed(outcomes) if outcome.reason and not outcome.no_room), ""
+            )
             or OBSTACLES.get(interval.obstacles.get(peer, ""), ""),
             "evidence": interval.evidence.get(peer, ""),
         }

@@ -15,6 +15,14 @@ from dcnr.trust.draws import Draw
 from dcnr.trust.receipts import DirectedEdge, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome
 
+WINDOW_MOST = 2
+"""Number of open microbatches at an auditor: one is computed while the tensors of the next one are read."""
+
+
+def audit_window(state: SessionState) -> int:
+    """Number of open microbatches at the auditors of a placement. It is at most the hosts', so that a PNode of a host's size can audit."""
+    return min(WINDOW_MOST, state.window)
+
 
 @dataclass(slots=True, kw_only=True)
 class Interval:
@@ -93,6 +101,8 @@ class Audit:
     """The signed receipts from which ``claims`` were parsed."""
     ticket: m.Tickets
     """The audited PNode's ticket, with the states before the first step."""
+    memory_bytes: int
+    """Memory that an auditor needs for the stage."""
     segments: int
     microbatches: int
     token: str

@@ -11,6 +11,7 @@ from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
+from dcnr.orchestrator.audit.pipeline.forecast import NO_AUDITOR, hosts_without_auditor
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
@@ -63,9 +64,15 @@ class Audits:
         self._intervals.kept(start)  # The steps before it count, although their placement has ended.
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
+        for warning in self.warnings():
+            self._effects.emit(NO_AUDITOR, self._context.id, warning)
         if taken_over:
             for spot in self._log.state.placement.values():
                 self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
+
+    def warnings(self) -> list[dict[str, str]]:
+        """The data of an event for each untrusted host that nobody can audit at present."""
+        return hosts_without_auditor(self._context)
 
     def end(self) -> None:
         """Cancels all audits, because the session has ended or another orchestrator owns it."""

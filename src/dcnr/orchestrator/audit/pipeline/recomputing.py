@@ -13,15 +13,12 @@ from dataclasses import replace
 from dcnr.errors import ProtocolError
 from dcnr.ids import AUDIT, Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.membership.identity import is_signed, may_have
-from dcnr.orchestrator.audit.pipeline.audit import Audit
+from dcnr.orchestrator.audit.pipeline.audit import Audit, audit_window
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome
-
-WINDOW = 2
-"""Number of open microbatches at the auditor: one is computed while the tensors of the next one are read."""
 
 
 class Recomputation:
@@ -80,7 +77,7 @@ class Recomputation:
                 for place in audit.ticket.placement
             ),
             neighbours=(),
-            window=WINDOW,
+            window=audit_window(audit.interval.state),
             trained=audit.ticket.session,
             time_to_live_s=self._effects.limits.audit_silence_s,
             authority=(),
@@ -134,12 +131,13 @@ class Recomputation:
             return
         before, audit = self._progress(), self._audit
         match message:
-            case m.TicketAnswer(accepted=accepted, reason=reason):
+            case m.TicketAnswer(accepted=accepted, reason=reason, missing_bytes=missing_bytes):
                 if accepted:
                     self._doubt()
                     self._open()
                 else:
-                    self.lost(f"the auditor cannot host it: {reason}")
+                    reason = f"the auditor cannot host it: {reason}"
+                    self._end(AuditorOutcome(auditor=self.auditor, reason=reason, no_room=missing_bytes > 0))
             case m.TaskAnswer(accepted=False, reason=reason):
                 self.lost(reason)
             case m.Done(step=step, microbatch=microbatch, segment=segment):
@@ -188,7 +186,7 @@ class Recomputation:
             return
         audit = self._audit
         finished = sum(len(parts) == audit.segments for parts in self._parts.values())
-        while self._opened < min(len(self._keys), finished + WINDOW):
+        while self._opened < min(len(self._keys), finished + audit_window(audit.interval.state)):
             step, microbatch = self._keys[self._opened]
             self._opened += 1
             received = audit.claims[step - audit.interval.first].received

@@ -22,7 +22,6 @@ from dcnr.trust.tolerance import tolerance
 from dcnr.trust.verdict import (
     BUSY,
     GONE,
-    NOBODY,
     OBSTACLES,
     UNAUDITED,
     UNDECIDED,
@@ -69,6 +68,7 @@ class Verdicts:
             claims=claims,
             receipts=receipts,
             ticket=tickets(context.effects, context.id, record, context.written, state, host.peer, base.states, held),
+            memory_bytes=context.auditor_bytes(state, host.peer),
             segments=sum(segment.host == host.peer for segment in context.segments(state)),
             microbatches=record.recipe.microbatches,
             token=context.peer_snapshots.token,
@@ -84,7 +84,8 @@ class Verdicts:
             # Only trusted PNodes can decide whether a host lies or withholds.
             decides = disagree or any(outcome.lacks_inputs for outcome in outcomes)
             query = self._query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
-            if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
+            attempts = sum(not outcome.no_room for outcome in outcomes)
+            if attempts >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
                 return self._undecided(audit, query)
             doubted = max((first_difference(audit.claims, outcome.claims) for outcome in outcomes), default=0)
             if await auditors.ask(audit, query, self._context.microbatches, doubted, self._ended):
@@ -122,7 +123,9 @@ class Verdicts:
             network=self._context.network,
             numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
-            excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),
+            excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes if not outcome.no_room)),
+            memory_bytes=audit.memory_bytes,
+            full=[outcome.auditor for outcome in audit.outcomes if outcome.no_room],
             trusted=trusted,
             decides=decides,
             across=audit.across is not None,
@@ -130,7 +133,7 @@ class Verdicts:
 
     def _undecided(self, audit: Audit, query: AuditorQuery) -> str:
         """Ends an audit without a result, because no further auditor is available, and records the obstacle."""
-        peer, outcomes = audit.host.peer, audit.outcomes
+        peer, outcomes = audit.host.peer, [outcome for outcome in audit.outcomes if not outcome.no_room]
         computed = [outcome.auditor for outcome in outcomes if outcome.claims]
         untrusted = bool(computed) and not any(map(self._auditors.is_trusted, computed))
         if computed:
@@ -145,7 +148,7 @@ class Verdicts:
         elif outcomes:
             audit.obstacle = UNREACHABLE if all(outcome.unreachable for outcome in outcomes) else UNDECIDED
         else:
-            audit.obstacle = BUSY if self._auditors.has(query) else NOBODY
+            audit.obstacle = BUSY if self._auditors.has(query) else self._auditors.shortage(query)
         return UNAUDITED
 
     def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[DirectedEdge, TensorReceiver]:
