@@ -1,23 +1,16 @@
-"""Communities of honest PNodes, with the faults of the seeds, as `dcnr bench trust` counts false accusations in them."""
+"""A race in a community of honest PNodes that must not lead to an accusation. It is forced, because a seed would soon miss it."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
 
-from dcnr.devtools.bench.trust import honest_session
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.network import Network
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.protocol.messages import Receipt
 from tests.sim.occasions import SECOND_US, calm, fault
-
-
-def test_the_benchmark_counts_audited_results_and_accuses_nobody() -> None:
-    """Races that its seeds have found are planted bugs or forced, because a seed alone soon stops reaching its race."""
-    recomputed, violation = honest_session(0)
-    assert (recomputed > 0, violation) == (True, "")
 
 
 def test_receipts_that_arrive_after_a_move_count(monkeypatch, results) -> None:

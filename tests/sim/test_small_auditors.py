@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from importlib import import_module
 
-from dcnr.devtools.sim import run
 from dcnr.model.templates import mlp
 from dcnr.trust.verdict import MEMORY
 from tests.sim import occasions
@@ -16,11 +16,12 @@ __all__ = ["events", "works"]
 
 def split(monkeypatch, *, idle):
     """Two untrusted PNodes have just the memory for the model. ``idle`` more of the same size join after the placement."""
+    run = import_module("dcnr.devtools.sim.run")  # The package has a function of the same name.
     memory = run.pnode_memory
     monkeypatch.setattr(run, "pnode_memory", lambda plan, *given: memory(replace(plan, pnodes=2), *given))
 
     def change(plan):
-        recipe = replace(plan.recipe, steps=6, batch_size=64, microbatches=2, checkpoint_every=3, delay=0)
+        recipe = replace(plan.recipe, steps=6, batch_size=48, microbatches=2, checkpoint_every=3, delay=0)
         return occasions.calm(
             plan,
             *(occasions.fault("join", "step", 1, first=2 + number) for number in range(idle)),
