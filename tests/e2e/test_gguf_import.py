@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from urllib.request import Request, urlopen
 
 import numpy as np
@@ -65,6 +66,52 @@ def test_a_name_of_ollama_follows_its_file(network, tmp_path, monkeypatch):
         assert sum("ollama" in info.release.origin for info in net.releases()) == count
     for mistyped in ("small", "small:1"):
         assert f"Ollama has no model {mistyped}, but small:1b" in command(net, "chat", mistyped, fails=True)
+
+
+def warnings_of(net, *arguments, typed=None):
+    done = CliRunner().invoke(app, list(map(str, arguments)), typed, {"DCNR_NETWORK": net.address})
+    assert done.exit_code == 0, done.output
+    return " ".join(done.stderr.split())
+
+
+def test_a_missing_chat_template_is_named_and_can_be_given(network, tmp_path, monkeypatch):
+    net, _, file = network
+    monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))
+    bare = rewritten(file, tmp_path / "bare.gguf", {"tokenizer.chat_template": None})
+    add_to_ollama(tmp_path, "registry.ollama.ai/library/club/latest", bare, template="Q: {{ .Prompt }} A:")
+    assert "Modelfile cannot be imported" in warnings_of(net, "model", "import-gguf", "club")
+    advice = "club:latest has no chat template, so .* --chat-template"
+    assert re.search(advice, warnings_of(net, "chat", "club", "--max-tokens", 1, typed="Hello\n"))
+    served = []
+
+    async def serve():
+        async with (
+            dcnr.AsyncClient(net.address) as client,
+            TextModels(client, ChatTemplates(), warn=served.append) as models,
+        ):
+            await models.keep_loaded("club:latest")
+
+    asyncio.run(serve())
+    assert re.search(advice, served[0])
+
+    (given := tmp_path / "own.jinja").write_text(template := "Q: {{ messages[-1].content }} A:")
+    again = ("model", "import-gguf", "club", "--chat-template")
+    assert "never changes" in command(net, *again, given, "--name", "club:latest", fails=True)
+    name = command(net, *again, given)
+    assert (name[:12], net.weights(name).chat_template) == ("club:latest-", template)
+    assert with_hub(net, "club", False) == command(net, *again, name) == name
+    assert command(net, *again, "none") == "club:latest"
+
+
+def test_the_release_of_an_earlier_version_is_used_until_the_file_is_imported_again(network, tmp_path, capsys):
+    net, _, file = network
+    new = rewritten(file, tmp_path / "early.gguf", {"tokenizer.chat_template": "{{ messages }}"})
+    net.add_release(replace(dcnr.pretrained(new), chat_template=""))
+    assert with_hub(net, str(new), False) == "early"
+    assert "import the model again" in " ".join(capsys.readouterr().err.split())
+    name = command(net, "model", "import-gguf", new)
+    assert net.weights(name).chat_template == "{{ messages }}"
+    assert with_hub(net, str(new), False) == name != "early"
 
 
 def test_nothing_of_a_bad_file_is_stored(network, tmp_path):

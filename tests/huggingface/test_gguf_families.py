@@ -31,7 +31,7 @@ from dcnr.model.tensor_types import without_tensor_types
 from dcnr.roles.pretrained import save_gguf
 from tests import llama_cpp
 from tests.huggingface import tiny_models
-from tests.huggingface.gguf_files import add_to_ollama, rewritten, run
+from tests.huggingface.gguf_files import rewritten, run
 from tests.huggingface.logits import logits
 from tests.huggingface.objects import object_of, tensors_of
 from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, Weights, ollama  # noqa: F401
@@ -250,13 +250,6 @@ def test_a_variant_of_a_file_is_the_same_model(case, exported, tmp_path, monkeyp
     name, changes = VARIANTS[case]
     _, file = exported(name)
     assert imported(rewritten(file, tmp_path / "a.gguf", *changes(file))) == imported(file)
-
-
-def test_a_chat_model_of_ollama_without_its_template_says_so(exported, tmp_path, monkeypatch):
-    monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))
-    add_to_ollama(tmp_path, "registry.ollama.ai/library/tiny/latest", file := exported("qwen3.5")[1])
-    assert "no chat template" in dcnr.pretrained("tiny").remarks[0]
-    assert dcnr.pretrained(file).remarks == ()
 
 
 NOT_IMPORTED = {

@@ -142,7 +142,6 @@ def test_ollamas_gemma_3_is_the_same_model_without_its_vision_tensors(gemma3, tm
     vision = {"v.patch_embedding.weight": np.ones((2, 3, 4, 4)), "mm.mm_soft_emb_norm.weight": np.ones(8)}
     theirs, ours = dcnr.pretrained(rewritten(gemma3, tmp_path / "o.gguf", keys, vision)), dcnr.pretrained(gemma3)
     assert (theirs.definition, list(theirs.weights())) == (ours.definition, list(ours.weights()))
-    assert "<start_of_turn>" in theirs.chat_template
 
 
 def test_the_origin_names_the_file_its_variant_and_its_base(llama, tmp_path):

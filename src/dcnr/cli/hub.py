@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
+    from dcnr.huggingface.gguf_import import GgufImport
     from dcnr.huggingface.gguf_sources import GgufSource
     from dcnr.huggingface.hub import OnHub
     from dcnr.roles.model_sources import Source
@@ -92,6 +93,14 @@ def import_gguf(
     name: Annotated[str, typer.Option(help="Name of the release. Default: that of the file or model.")] = "",
     context: ContextOption = None,
     revision: RevisionOption = "",
+    chat_template: Annotated[
+        str,
+        typer.Option(
+            metavar="FILE|MODEL",
+            help="Take the chat template from a Jinja file, a tokenizer_config.json or another model; `none` for a base model. "
+            "Default: that of the file, or else the usual one for its special tokens.",
+        ),
+    ] = "",
     yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -100,6 +109,7 @@ def import_gguf(
 
     The tokenizer and the chat template come from the file. A model that is not supported is refused before its download.
     """
+    from dcnr.huggingface.gguf_sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
     from dcnr.session.release import check_release_name
 
@@ -107,7 +117,12 @@ def import_gguf(
         check_release_name(name)
     where = locate(source, revision, only_gguf=True)
     with open_client(network) as net:
-        made = from_source(net, resolved(where), name=name, context=context, yes=yes)
+        found = resolved(where)
+        assert isinstance(found, GgufSource)
+        from dcnr.roles.template_sources import given_template  # It needs the package gguf, which is checked by now.
+
+        template = given_template(chat_template, net) if chat_template else None
+        made = _from_gguf(net, found, name=name, context=context, template=template, yes=yes)
     print_result(json, release_facts(made), made.release.name)
 
 
@@ -126,7 +141,7 @@ def from_source(
     from dcnr.huggingface.gguf_sources import GgufSource
 
     if isinstance(source, GgufSource):
-        return _from_gguf(net, source, name, context, context_most, yes)
+        return _from_gguf(net, source, name=name, context=context, context_most=context_most, yes=yes)
     if is_adapter(source, context):
         return from_adapter(net, source, name=name, base=base, yes=yes)
     if isinstance(source, Path):
@@ -145,8 +160,10 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT, *
     found = outside_network(target, net)
     if isinstance(found, str):
         return found
-    if full_training and isinstance(found, GgufSource):
-        raise UsageError(NEEDS_LORA)
+    if isinstance(found, GgufSource):
+        if full_training:
+            raise UsageError(NEEDS_LORA)
+        return _from_gguf(net, found, context_most=context_most, keep_outdated=True, yes=yes).release.name
     return from_source(net, found, context_most=context_most, yes=yes).release.name
 
 
@@ -200,25 +217,49 @@ def from_hub(
 
 
 def _from_gguf(
-    net: Client, source: GgufSource, name: str, context: int | None, context_most: int, yes: bool
+    net: Client,
+    source: GgufSource,
+    *,
+    name: str = "",
+    context: int | None = None,
+    context_most: int = CONTEXT,
+    template: str | None = None,
+    keep_outdated: bool = False,
+    yes: bool = False,
 ) -> ReleaseInfo:
-    """Imports a GGUF model, unless a release has the same file. A download needs a confirmation unless ``yes``."""
+    """Imports a GGUF model, unless a release has the same file, tokenizer and chat template. ``template`` replaces that of the file.
+    ``keep_outdated``: any release of the file will do. A download needs a confirmation unless ``yes``."""
     from dcnr.huggingface import hub
     from dcnr.huggingface.gguf_import import read_gguf
-    from dcnr.roles.model_sources import exact_release
 
-    model, origin = read_gguf(source, context=context, context_most=context_most), source.origin()
+    model = read_gguf(source, context=context, context_most=context_most, chat_template=template)
+    origin = source.origin()
+    same_file = [
+        known
+        for known in net.releases()
+        if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name)
+    ]
+    known = model.release_among(same_file)
+    if known is None and same_file and keep_outdated:
+        known = same_file[0]
+        warn(
+            f"an earlier version has imported the release {known.release.name} with another tokenizer or chat template, so its prompts "
+            "may be wrong: import the model again with `dcnr model import-gguf`"
+        )
+    if known is not None and context is None:
+        for remark in source.remarks:
+            warn(remark)
+        if known.release.name != origin["gguf"]:
+            warn(f"{source.name} has the weights of the release {known.release.name}, which is used")
+        return known
     for remark in model.remarks:
         warn(remark)
-    for known in net.releases() if context is None else ():
-        if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name):
-            if known.release.name != origin["gguf"]:
-                warn(f"{source.name} has the weights of the release {known.release.name}, which is used")
-            return known
-    if not name and exact_release(net, name := str(origin["gguf"])) is not None and context is None:
-        warn(f"the release {name} has other weights than this file, which gets a name of its own")
-        name += f"-{str(origin['digest'])[:8]}"
-    _imported(net, name, {"digest": origin["digest"]}, context)
+    name = name or (str(origin["gguf"]) if context is not None else _free_name(net, origin, model))
+    if _imported(net, name, {"digest": origin["digest"]}, context) is not None:
+        raise UsageError(
+            f"name: the release {name!r} has another tokenizer or chat template, and never changes: choose another name",
+            argument="name",
+        )
     if source.on_hub is not None:
         left = hub.left_bytes(source.on_hub)
         print_understood({"file": str(origin["file"]), **_facts(source.on_hub, left, model.definition, net)})
@@ -226,6 +267,23 @@ def _from_gguf(
             ask(f"Download {source.name}?", yes)
     with progress_bar() as progress:
         return net.add_release(model.fetched(progress), name=name, on_progress=progress)
+
+
+def _free_name(net: Client, origin: Mapping[str, str | int], model: GgufImport) -> str:
+    """Returns the default name for a release of a GGUF model. If another release has it, eight digits of a hash are appended."""
+    from dcnr.ids import sha256_of
+    from dcnr.roles.model_sources import exact_release
+
+    name, digest = str(origin["gguf"]), str(origin["digest"])
+    if (taken := exact_release(net, name)) is None:
+        return name
+    difference = (
+        "another tokenizer or chat template" if taken.release.origin.get("digest") == digest else "other weights"
+    )
+    warn(f"the release {name} has {difference}, so this import gets a name of its own")
+    if any(known.release.origin.get("digest") == digest for known in net.releases()):
+        digest = sha256_of(digest.encode() + model.tokenizer + model.chat_template.encode())
+    return f"{name}-{digest[:8]}"
 
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:

@@ -22,10 +22,14 @@ _OLLAMA_MISTRAL3 = {
 _OLLAMA_GEMMA3 = {"gemma3.rope.global.freq_base", "gemma3.rope.local.freq_base", "gemma3.mm.tokens_per_image"}
 _GEMMA3_EPSILON = "gemma3.attention.layer_norm_rms_epsilon"
 _GEMMA3_1B_BLOCKS, _GEMMA3_LONG_CONTEXT = 26, 131_072
-_GEMMA3_TEMPLATE = (
-    "{{ bos_token }}{% for message in messages %}<start_of_turn>{{ 'model' if message.role == 'assistant' else 'user' }}\n"
-    "{{ message.content }}<end_of_turn>\n{% endfor %}{% if add_generation_prompt %}{{ '<start_of_turn>model\\n' }}{% endif %}"
-)
+_MIGRATED_TEMPLATE = "raise_exception('System role not supported')"
+"""Part of the template that Ollama writes into a Gemma 3 file when it migrates it. It is Gemma 2's, and refuses system messages."""
+_PRE_TOKENIZERS = {
+    **dict.fromkeys(("qwen2", "qwen3", "qwen3moe"), "qwen2"),
+    **dict.fromkeys(("qwen35", "qwen35moe"), "qwen35"),
+    "mistral3": "tekken",
+}
+"""The pre-tokenizers that Ollama has built in, by architecture. Its files need not name them."""
 _MERGED = {
     "attn_qkv": ("attn_q", "attn_k", "attn_v"),
     "attn_qkv_gate": ("attn_qkv", "attn_gate"),
@@ -54,12 +58,14 @@ def text_model(header: Header) -> Header:
         elif block is not None and int(block[2]) not in dropped:
             tensors[block[1] + _OLLAMA_TENSORS.get(block[3], block[3])] = tensor
     match architecture:
-        case "gemma3" if (
-            _OLLAMA_GEMMA3 & metadata.keys() or _GEMMA3_EPSILON not in metadata or tensors != header.tensors
-        ):
-            metadata = _ollama_gemma3(metadata, tensors)
-        case "gemma4" if metadata.get("tokenizer.ggml.pre") == GEMMA4:
-            metadata["tokenizer.ggml.model"] = GEMMA4
+        case "gemma3":
+            if _OLLAMA_GEMMA3 & metadata.keys() or _GEMMA3_EPSILON not in metadata or tensors != header.tensors:
+                metadata = _ollama_gemma3(metadata, tensors)
+            # A file that Ollama has migrated has none of these signs.
+            if blocks == _GEMMA3_1B_BLOCKS:  # Its file has a cap that neither it nor Ollama uses.
+                metadata.pop("gemma3.final_logit_softcapping", None)
+            if _MIGRATED_TEMPLATE in str(metadata.get("tokenizer.chat_template")):
+                del metadata["tokenizer.chat_template"]
         case "qwen35" | "qwen35moe" if isinstance(
             heads := metadata.get(key := f"{architecture}.attention.head_count_kv"), list
         ):
@@ -68,9 +74,20 @@ def text_model(header: Header) -> Header:
         case "mistral3":  # Ollama writes zeros and empty strings for what a model lacks.
             given = ((key, value) for key, value in metadata.items() if value or ".rope.scaling." not in key)
             metadata = {_OLLAMA_MISTRAL3.get(key, key): value for key, value in given}
-            if metadata.get("tokenizer.ggml.pre") in (None, "default"):
-                metadata["tokenizer.ggml.pre"] = "tekken"
-    return Header(metadata=metadata, tensors=tensors)
+    return Header(metadata=metadata | _tokenizer_defaults(str(architecture), metadata), tensors=tensors)
+
+
+def _tokenizer_defaults(architecture: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the keys that Ollama's files lack or have wrong, because its own tokenizer goes by the architecture."""
+    defaults: dict[str, Any] = {}
+    if architecture.startswith("gemma") and "tokenizer.ggml.add_space_prefix" not in metadata:
+        defaults["tokenizer.ggml.add_space_prefix"] = False
+    model, pre = metadata.get("tokenizer.ggml.model"), metadata.get("tokenizer.ggml.pre")
+    if architecture in _PRE_TOKENIZERS and pre in (None, "", "default"):
+        defaults["tokenizer.ggml.pre"] = _PRE_TOKENIZERS[architecture]
+    if architecture == "gemma4" and (pre == GEMMA4 or (model == "llama" and "tokenizer.ggml.merges" in metadata)):
+        defaults["tokenizer.ggml.model"] = GEMMA4
+    return defaults
 
 
 def _ollama_gemma3(given: Mapping[str, Any], tensors: Mapping[str, GgufTensor]) -> dict[str, Any]:
@@ -80,11 +97,8 @@ def _ollama_gemma3(given: Mapping[str, Any], tensors: Mapping[str, GgufTensor]) 
         "gemma3.rope.freq_base": given.get("gemma3.rope.global.freq_base", GLOBAL_THETA),
         "gemma3.rope.freq_base_swa": given.get("gemma3.rope.local.freq_base", THETA),
         "gemma3.rope.scaling.factor": 8.0 if given.get("gemma3.context_length") == _GEMMA3_LONG_CONTEXT else 1.0,
-        "tokenizer.chat_template": _GEMMA3_TEMPLATE,
         **given,
     }
-    if given.get("gemma3.block_count") == _GEMMA3_1B_BLOCKS:  # Its file has a cap that neither it nor Ollama uses.
-        metadata.pop("gemma3.final_logit_softcapping", None)
     embedding = tensors.get("token_embd.weight")
     for key in ("tokenizer.ggml.tokens", "tokenizer.ggml.scores", "tokenizer.ggml.token_type"):
         if embedding and isinstance(metadata.get(key), list):  # The token for images has no embedding.

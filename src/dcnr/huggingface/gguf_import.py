@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -21,23 +21,27 @@ from dcnr.huggingface.gguf_dialects import text_model, unmerged
 from dcnr.huggingface.gguf_layout import gguf_tensors, is_matrix, unread_tensors
 from dcnr.huggingface.gguf_reader import GgufTensor, read_header
 from dcnr.huggingface.gguf_sources import GgufSource, on_hub
-from dcnr.huggingface.gguf_tokenizer import read_text
+from dcnr.huggingface.gguf_tokenizer import TextParts, read_text
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
 from dcnr.huggingface.tensor_map import TensorMap
+from dcnr.huggingface.usual_templates import usual_format
 from dcnr.huggingface.weight_files import Array
-from dcnr.ids import VNodeId
+from dcnr.ids import VNodeId, sha256_of
+from dcnr.inference.chat.templates import PLAIN
+from dcnr.inference.special_tokens import END_OF_TURN
 from dcnr.model.analysis import analyse
 from dcnr.model.network import VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
-from dcnr.session.release import TEMPLATE_CHARACTERS
+from dcnr.session.release import TEMPLATE_CHARACTERS, TOKENIZER_CONFIG, ReleaseInfo
 from dcnr.session.state_format import encode_header, weight_entry
 
 _CHUNK_BYTES = 1 << 22
 """Size of the rows that are read at once, so that a tensor is in memory only as part of its VNode's object."""
 _TEXT_CHARACTERS = 200
-_TEMPLATE_IN_OLLAMA = ("qwen35", "qwen35moe", "gemma4", "mistral3")
-"""Architectures whose chat models may lack a template in Ollama's files, because Ollama has its own."""
+GIVEN_TEMPLATE = "given_template"
+"""Key in a release's origin, which is there if the user has chosen its chat template."""
+_TEMPLATE_OPTION = "`dcnr model import-gguf --chat-template`"
 _FILE_TYPES = {str(kind.value): kind.name.partition("_")[2] for kind in gguf.LlamaFileType if kind.name != "GUESSED"}
 
 
@@ -63,9 +67,18 @@ class GgufImport(ModelDescription):
                 done += rows.nbytes
                 if progress is not None:
                     progress("reading", done, model.size_bytes)
-        return replace(
-            self, origin={**model._source.origin(), **self.origin}, _source=model._source, _tensors=model._tensors
-        )
+        origin = {**model._source.origin(), **self.origin}
+        return replace(model, origin=origin, chat_template=self.chat_template, remarks=self.remarks)
+
+    def release_among(self, releases: Sequence[ReleaseInfo]) -> ReleaseInfo | None:
+        """Of the releases of this model's file, oldest first, returns the one that reads text as this import does. Unless this import has
+        a given chat template, the newest release that was given one comes first."""
+        tokenizer = sha256_of(self.tokenizer)
+        fitting = [known for known in releases if known.release.reads == tokenizer]
+        chosen = [known for known in fitting if GIVEN_TEMPLATE in known.release.origin]
+        if chosen and GIVEN_TEMPLATE not in self.origin:
+            return chosen[-1]
+        return next((known for known in fitting if known.release.chat_template == self.chat_template), None)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
@@ -122,8 +135,11 @@ def _values(rows: Array, tensor: GgufTensor) -> Array:
     return gguf.dequantize(rows, gguf.GGMLQuantizationType[tensor.type])
 
 
-def read_gguf(source: GgufSource, *, context: int | None = None, context_most: int = CONTEXT) -> GgufImport:
-    """Reads all that a GGUF model's header says, which needs no download. Arguments and errors: as :func:`~.importing.read_pretrained`."""
+def read_gguf(
+    source: GgufSource, *, context: int | None = None, context_most: int = CONTEXT, chat_template: str | None = None
+) -> GgufImport:
+    """Reads all that a GGUF model's header says, which needs no download. ``chat_template`` replaces that of the file; '' = none. Other
+    arguments and errors: as :func:`~.importing.read_pretrained`."""
     header = text_model(read_header(source.parts))
     metadata, where = header.metadata, str(source.place.get("ollama", source.parts[0].name))
     with _about(where):
@@ -131,6 +147,8 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         fields = config_fields(family, header)
         spec = read_decoder(family, fields, header)
         text = read_text(metadata, spec.vocab)
+        template, template_remark = _chosen_template(text, metadata, source, chat_template)
+        text = text.with_template(template)
         if len(text.chat_template) > TEMPLATE_CHARACTERS:
             raise InvalidData(f"found a chat template of more than {TEMPLATE_CHARACTERS:,} characters")
         unread = unread_tensors(family, spec)
@@ -150,16 +168,13 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
             types.setdefault(mapping.vnode, {}).update((name, tensor.type) for name, _, _ in mapping.parts)
         elif len(tensor.shape) == 1 and TENSOR_TYPES[tensor.type].quantized:
             raise InvalidData(f"{where}: {tensor.name}: found the type {tensor.type}, expected F32, F16 or BF16")
-    remarks = [*source.remarks, *text.remarks]
-    if "ollama" in source.place and family.gguf in _TEMPLATE_IN_OLLAMA and not text.chat_template:
-        remarks.append(
-            "the file has no chat template, and Ollama's is not imported: for chats, take a file from the hub"
-        )
     licence = _text(metadata, "license")
     largest = max(stored.values(), key=lambda tensor: tensor.size_bytes * tensor.name.startswith("blk."))
     origin = {"quantization": _FILE_TYPES.get(str(metadata.get("general.file_type")), largest.type)}
     if base := hub.hub_name(_text(metadata, "base_model.0.repo_url"))[0] or _text(metadata, "base_model.0.name"):
         origin["base_model"] = base
+    if chat_template is not None:
+        origin[GIVEN_TEMPLATE] = "yes"
     return GgufImport(
         definition=with_tensor_types(network.definition, types),
         parameters=network.parameter_count,
@@ -171,9 +186,40 @@ def read_gguf(source: GgufSource, *, context: int | None = None, context_most: i
         or licence
         or (source.on_hub.licence if source.on_hub else ""),
         origin=origin,
-        remarks=tuple(remarks),
+        remarks=(*source.remarks, *text.remarks, *filter(None, [template_remark])),
         _source=source,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
+    )
+
+
+def _chosen_template(
+    text: TextParts, metadata: Mapping[str, Any], source: GgufSource, given: str | None
+) -> tuple[str, str]:
+    """Returns the chat template of an import, which is the given one, the file's or the usual one, and a remark about it or ''."""
+    if given is not None:
+        if foreign := [name for name in END_OF_TURN if name in given and name not in text.added]:
+            return (
+                given,
+                f"the chat template writes {foreign[0]}, which is no token of this model: its answers may not end",
+            )
+        return given, ""
+    if text.chat_template:
+        return text.chat_template, ""
+    eos = text.generation[TOKENIZER_CONFIG].get("eos_token", "")
+    usual = usual_format(metadata, text.added, eos, source.modelfile_template)
+    in_modelfile = usual is not None and usual.begin in source.modelfile_template
+    if metadata.get("tokenizer.chat_template") == PLAIN and not in_modelfile:  # The export of a base model.
+        return "", ""
+    if usual is None:
+        lost = ", and the Go template of its Modelfile cannot be imported" if source.modelfile_template else ""
+        return "", (
+            f"the file has no chat template{lost}. Unless it is a base model, take one from a file or another model with {_TEMPLATE_OPTION}"
+        )
+    evidence = "its Modelfile uses" if in_modelfile else "its special tokens suggest"
+    base = "" if in_modelfile else ", or `none` if this is a base model, which was not trained for conversations"
+    return usual.template, (
+        f"the file has no chat template, so it gets one without tool calls for the {usual.name} format, which {evidence}. "
+        f"{_TEMPLATE_OPTION} takes another one from a file or model{base}"
     )
 
 

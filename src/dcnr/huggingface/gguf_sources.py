@@ -56,6 +56,8 @@ class GgufSource:
     """What to fetch if the file has a tensor type that is not supported."""
     on_hub: hub.OnHub | None = None
     remarks: tuple[str, ...] = ()
+    modelfile_template: str = ""
+    """The Go template of a model in Ollama; '' = none."""
 
     def __post_init__(self) -> None:
         if importlib.util.find_spec("gguf") is None:

@@ -9,7 +9,7 @@ import json
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any
 
@@ -48,6 +48,16 @@ class TextParts:
     generation: Mapping[str, Any]
     """Generation defaults and named tokens, as in :attr:`dcnr.session.release.Release.generation`."""
     remarks: tuple[str, ...]
+    added: frozenset[str]
+    """The tokens that are matched before a text is split."""
+    prefix: str
+    """The token that the tokenizer puts before a text; '' = none."""
+
+    def with_template(self, template: str) -> TextParts:
+        """Returns the parts with a chat template. llama.cpp also adds BOS to chats, whereas DCNR leaves that to the template."""
+        if template and self.prefix and "bos_token" not in template and self.prefix not in template:
+            template = "{% if true %}{{ bos_token }}{% endif %}\n" + template
+        return replace(self, chat_template=template)
 
 
 def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
@@ -68,14 +78,12 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
         {"id": ids[word], "content": word, **flags, "special": special} for word, special in added.items()
     ]
 
-    template, remarks = _template(metadata), []
+    template, prefix, remarks = file_template(metadata), "", []
     if _value(metadata, "add_bos_token", pre is None or pre.ignore_merges) or model == table.GEMMA4:
         if "bos" not in known:
             raise _invalid("bos_token_id", "no token", "one, because add_bos_token is set")
-        document["post_processor"] = _beginning_with(bos := words[known["bos"]], known["bos"])
-        if template and "bos_token" not in template and bos not in template:
-            # llama.cpp also adds BOS to chats, whereas DCNR leaves that to the template.
-            template = "{% if true %}{{ bos_token }}{% endif %}\n" + template
+        prefix = words[known["bos"]]
+        document["post_processor"] = _beginning_with(prefix, known["bos"])
     if _value(metadata, "add_eos_token", False):
         remarks.append("add_eos_token is ignored: no end token is appended to prompts")
     end_names = table.end_names(added)
@@ -97,7 +105,15 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
         template.encode()
     except UnicodeEncodeError:
         raise InvalidData("tokenizer: found a token or chat template that is not UTF-8, expected text") from None
-    return TextParts(tokenizer=tokenizer, chat_template=template, generation=generation, remarks=tuple(remarks))
+    parts = TextParts(
+        tokenizer=tokenizer,
+        chat_template="",
+        generation=generation,
+        remarks=tuple(remarks),
+        added=frozenset(added),
+        prefix=prefix,
+    )
+    return parts.with_template(template)
 
 
 def _invalid(key: str, found: str, expected: str) -> InvalidData:
@@ -232,7 +248,8 @@ def _beginning_with(word: str, number: int) -> dict[str, Any]:
     return {"type": "TemplateProcessing", "single": first, "pair": first + second, "special_tokens": tokens}
 
 
-def _template(metadata: Mapping[str, Any]) -> str:
+def file_template(metadata: Mapping[str, Any]) -> str:
+    """Returns the chat template in a file's metadata; '' = none. Raises :class:`InvalidData`."""
     named = {}
     for key, template in metadata.items():
         if f"{key}.".startswith(prefix := "tokenizer.chat_template."):

@@ -35,6 +35,11 @@ def render_probes(template: str, named: Mapping[str, str]) -> list[str | UsageEr
     return asyncio.run(render())
 
 
+def shows_question(probe: str | UsageError) -> bool:
+    """Whether a result of :func:`render_probes` has the text of its first question."""
+    return isinstance(probe, str) and _TURNS[0] in probe
+
+
 def modelfile(
     file_name: str,
     probes: Sequence[str | UsageError],

@@ -27,6 +27,8 @@ _HOSTS, _NAMESPACE = ("registry.ollama.ai", "ollama.com"), "library"
 _RUNNERS = ("llamacpp", "ggml")
 """The runners of GGUF files, in Ollama's order of preference."""
 _LAYER = "application/vnd.ollama.image."
+_TEMPLATE_BYTES = 1 << 16
+"""How much of a Modelfile's template is searched for special tokens."""
 _UNUSED = {"system": "system prompt", "params": "parameters", "messages": "messages"}
 
 
@@ -62,12 +64,14 @@ def in_ollama(manifest: Path) -> GgufSource:
             f"{name} in Ollama: found no GGUF file, as for a cloud or MLX model, expected a complete model in a GGUF file"
         )
     unused = " and ".join(what for kind, what in _UNUSED.items() if kind in layers)
+    templates = (local_part(blob).read(0, _TEMPLATE_BYTES) for blob in layers.get("template", ()))
     return GgufSource(
         name=name,
         parts=tuple(local_part(blob, blob.name.removeprefix("sha256-")) for blob in layers["model"]),
         place={"ollama": name},
         instead="a tag that ends in q4_K_M with `ollama pull`",
         remarks=(f"only the GGUF file of {name} is imported, not the {unused} of its Modelfile",) if unused else (),
+        modelfile_template=b"".join(templates).decode(errors="replace"),
     )
 
 

@@ -88,12 +88,16 @@ def read_template(folder: Path) -> str:
     """The chat template, '' = none. Named templates are merged into one. New versions of ``transformers`` give each a file of its own."""
     files = {path.stem: path for path in sorted(file_in(folder, TEMPLATES).glob("*.jinja"))}
     files["default"] = file_in(folder, TEMPLATE)
-    named: dict[Any, Any] = {name: _text(path) for name, path in files.items() if path.is_file()}
-    if "default" not in named:
-        given = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
-        if isinstance(given, list):
-            given = {str(entry.get("name")): entry.get("template") for entry in given if isinstance(entry, dict)}
-        named = (given if isinstance(given, dict) else {"default": given}) | named
+    named = {name: _text(path) for name, path in files.items() if path.is_file()}
+    return template_in({} if "default" in named else read_optional(file_in(folder, TOKENIZER_CONFIG)), named)
+
+
+def template_in(settings: Mapping[str, Any], in_files: Mapping[str, str] | None = None) -> str:
+    """The chat template of a parsed ``tokenizer_config.json``, '' = none. ``in_files``: named templates that take precedence."""
+    given = settings.get("chat_template", {})
+    if isinstance(given, list):
+        given = {str(entry.get("name")): entry.get("template") for entry in given if isinstance(entry, dict)}
+    named = (given if isinstance(given, dict) else {"default": given}) | dict(in_files or {})
     return merged_templates({name: one for name, one in named.items() if isinstance(one, str) and one})
 
 

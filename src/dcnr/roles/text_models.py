@@ -19,7 +19,7 @@ from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unava
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates
+from dcnr.inference.chat.templates import NO_TEMPLATE, PLAIN_STOPS, ChatTemplates
 from dcnr.inference.chat.tools import CallFormat, with_template_ids
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
@@ -193,8 +193,12 @@ class TextModels:
             await answers.close()
 
     async def keep_loaded(self, name: str) -> None:
-        """Waits until a replica of the model is ready, and keeps it from being unloaded while idle. Warns of why no PNode loads it."""
-        generator, said = (await self.model(name)).generator, ""
+        """Waits until a replica of the model is ready, and keeps it from being unloaded while idle. Warns of why no PNode loads it, and
+        of a missing chat template."""
+        model = await self.model(name)
+        if not model.chat_template:
+            self._warn(f"{name} {NO_TEMPLATE}")
+        generator, said = model.generator, ""
         if isinstance(generator, CachedGenerator):
             replicas = generator.answers.replicas
             self._kept.enter_context(replicas.used())

@@ -113,7 +113,7 @@ class Release:
     """Provenance of the weights: ``hub`` (a name) and ``revision``, ``folder``, or ``session`` and ``step``. ``base`` is the release with
     which that session began, and ``validation`` the loss that two operators have computed, in thousandths. :func:`derived_origin` and
     :func:`trained_origin` have other keys. A release from a GGUF file has ``gguf`` (its default name), ``digest`` and ``quantization``, and
-    ``file``, ``ollama`` and ``base_model`` where they apply."""
+    ``file``, ``ollama``, ``base_model`` and ``given_template`` where they apply."""
 
     def __repr__(self) -> str:
         return f"<release {self.name!r} of model {self.network_name!r}, {self.own_bytes / (1 << 20):,.1f} MiB>"

@@ -24,6 +24,11 @@ PLAIN = (
 """The fallback template for base models, which have no chat template."""
 PLAIN_STOPS = ("\nUser:",)
 """Stop strings for the fallback template: a base model would also write the user's next message."""
+NO_TEMPLATE = (
+    "has no chat template, so conversations are written as plain text with `User:`, which suits only a base model. A GGUF model gets "
+    "one with `dcnr model import-gguf --chat-template`"
+)
+"""The warning about a model that is served with the fallback template. It follows the model's name."""
 
 
 class ChatTemplates:
