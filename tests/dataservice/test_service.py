@@ -599,6 +599,17 @@ class TestDatasets:
         assert reference is not None
         assert await store.list("datasets/shards/") == [tokenizer_key(reference.sha256)]
 
+    async def test_the_page_cache_drops_the_shards_of_a_deleted_dataset(
+        self, store: CountingStore, service: DataService
+    ) -> None:
+        prepared = prepare_columns({"x": np.arange(6.0)}, name="one")
+        for _ in range(2):
+            dataset = await upload(service, prepared)
+            store.reads.clear()
+            await service.rows(rows_ref(dataset, [5], columns=["x"]))
+            assert [(start, length) for key, start, length in store.reads if "shards/" in key] == [(0, None)]
+            await service.delete_dataset(dataset)
+
     async def test_data_that_a_session_reads_are_not_deleted(self, store: CountingStore, text: PreparedDataset) -> None:
         readers = {text.id: ["s1", "s2"]}
 

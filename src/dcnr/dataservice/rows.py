@@ -85,6 +85,11 @@ class RowReader:
         except StoreUnavailable as error:
             raise Unavailable(str(error)) from error
 
+    def evict(self, sha256: Sha256) -> None:
+        """Drops a deleted shard from the page caches."""
+        self._shards.evict(sha256)
+        self._elsewhere.evict(sha256)
+
     def _reader(self, manifest: Manifest) -> _Read:
         """Returns the function that reads byte ranges of this dataset's shards."""
 
@@ -114,6 +119,10 @@ class _CheckedReader:
         pages = [await self._page(get, sha256, size, number) for number in range(first, last + 1)]
         joined = pages[0] if len(pages) == 1 else b"".join(pages)
         return joined[start - first * PAGE_BYTES :][:length]
+
+    def evict(self, sha256: Sha256) -> None:
+        for key in [key for key in self._pages if key[0] == sha256]:
+            del self._pages[key]
 
     async def _page(self, get: _Get, sha256: Sha256, size: int, number: int) -> bytes:
         page = self._find(sha256, number)
@@ -150,6 +159,10 @@ class _ShardReader(_CheckedReader):
         self._checked: set[Sha256] = set()
         self._loading = asyncio.Lock()
         """Allows one cache miss at a time, so that two requests do not read and hash the same shard twice."""
+
+    def evict(self, sha256: Sha256) -> None:
+        super().evict(sha256)
+        self._checked.discard(sha256)
 
     async def _page(self, get: _Get, sha256: Sha256, size: int, number: int) -> bytes:
         cached = self._find(sha256, number)

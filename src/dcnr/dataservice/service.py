@@ -322,6 +322,7 @@ class DataService:
                 for sha256 in Manifest.from_bytes(data).shard_sizes():
                     if sha256 not in kept:
                         await self._store.delete(shard_key(sha256))
+                        self._rows.evict(sha256)
             await self._note_deletion(dataset)  # A full store may only have room for it now.
             return dataset
 
