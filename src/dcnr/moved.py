@@ -22,7 +22,7 @@ MOVED = {
     "dcnr.wiring": "dcnr.roles.client",
 }
 """Former name of a module or package, to its current name. Submodules follow their package."""
-LAYOUT = 3
+LAYOUT = 4
 """Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py`` and ``roles/serving.py``, when they
 move or change their interfaces: a worker that an older server has forked then starts a new interpreter."""
 _DISSOLVED = "dcnr.adapters"
