@@ -98,6 +98,7 @@ def test_the_default_is_the_nearest_variant_that_can_be_imported():
     files = [f"m-{variant}.gguf" for variant in variants.split()]
     for first, file in enumerate(files):
         assert choose(REPO, sorted(files[first:])) == [file]
+    assert choose(REPO, ["m-UD-Q4_K_M.gguf", "Q4_K_M/m-Q4_K_M.gguf"]) == ["Q4_K_M/m-Q4_K_M.gguf"]
 
 
 def test_the_variant_that_is_taken_is_named(hub, file, tmp_path):

@@ -68,7 +68,7 @@ def _distance(variant: str) -> tuple[int, ...]:
         return (1,)
     plain, bits = variant.removeprefix("UD-"), int(re.findall(r"\d+", variant)[0])
     place = _NEAREST_FIRST.index(plain) if plain in _NEAREST_FIRST else len(_NEAREST_FIRST)
-    return 0 if is_importable(variant) else 2, abs(bits - 4), place
+    return 0 if is_importable(variant) else 2, abs(bits - 4), place, variant != plain
 
 
 def choice_remarks(where: str, variants: Sequence[str]) -> tuple[str, ...]:
