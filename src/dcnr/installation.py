@@ -53,9 +53,8 @@ def extra_command(extra: str) -> str:
     It never gives pip the name ``dcnr``, which pip would look up on PyPI, where it is not ours.
     """
     prefix = Path(sys.prefix)
-    if (
-        built_with := prefix.parent / "image-extras"
-    ).is_file():  # The Containerfile writes it. A container is read-only.
+    built_with = prefix.parent / "image-extras"  # The Containerfile writes it.
+    if built_with.is_file():  # A container is read-only.
         extras = f"{built_with.read_text(encoding='utf-8').strip()},{extra}"
         return f"docker compose --profile community build --build-arg EXTRAS={extras}"
     if (installer := prefix.parent / "install.ps1").is_file():
