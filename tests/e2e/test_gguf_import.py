@@ -100,7 +100,9 @@ def test_a_missing_chat_template_is_named_and_can_be_given(network, tmp_path, mo
     name = command(net, *again, given)
     assert (name[:12], net.weights(name).chat_template) == ("club:latest-", template)
     assert with_hub(net, "club", False) == command(net, *again, name) == name
-    assert command(net, *again, "none") == "club:latest"
+    for choice, expected in (("none", ""), (given, template)):  # Each was in use before.
+        name = command(net, *again, choice)
+        assert (with_hub(net, "club", False), net.weights(name).chat_template) == (name, expected)
 
 
 def test_the_release_of_an_earlier_version_is_used_until_the_file_is_imported_again(network, tmp_path, capsys):

@@ -170,6 +170,7 @@ SAVED = {
     "notepad.txt": OWN.replace("\n", "\r\n").encode("utf-8-sig"),
     "powershell": OWN.replace("\n", "\r\n").encode("utf-16"),
     "tokenizer_config.json": json.dumps({"chat_template": OWN}, indent=1).encode("utf-8-sig"),
+    "redirected.json": json.dumps({"chat_template": OWN}).encode("utf-16"),
     "named.json": json.dumps({"chat_template": [{"name": "default", "template": OWN}]}).encode(),
 }
 REFUSED = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
-    from dcnr.huggingface.gguf_import import GgufImport
     from dcnr.huggingface.gguf_sources import GgufSource
     from dcnr.huggingface.hub import OnHub
     from dcnr.roles.model_sources import Source
@@ -243,7 +242,7 @@ def _from_gguf(
     if known is None and same_file and keep_outdated:
         known = same_file[0]
         warn(
-            f"an earlier version has imported the release {known.release.name} with another tokenizer or chat template, so its prompts "
+            f"the release {known.release.name} has another tokenizer or chat template than {source.name} would get now, so its prompts "
             "may be wrong: import the model again with `dcnr model import-gguf`"
         )
     if known is not None and context is None:
@@ -254,7 +253,7 @@ def _from_gguf(
         return known
     for remark in model.remarks:
         warn(remark)
-    name = name or (str(origin["gguf"]) if context is not None else _free_name(net, origin, model))
+    name = name or (str(origin["gguf"]) if context is not None else _free_name(net, origin, same_file))
     if _imported(net, name, {"digest": origin["digest"]}, context) is not None:
         raise UsageError(
             f"name: the release {name!r} has another tokenizer or chat template, and never changes: choose another name",
@@ -269,9 +268,9 @@ def _from_gguf(
         return net.add_release(model.fetched(progress), name=name, on_progress=progress)
 
 
-def _free_name(net: Client, origin: Mapping[str, str | int], model: GgufImport) -> str:
-    """Returns the default name for a release of a GGUF model. If another release has it, eight digits of a hash are appended."""
-    from dcnr.ids import sha256_of
+def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence[ReleaseInfo]) -> str:
+    """Returns the default name for a release of a GGUF model. If another release has it, eight digits are appended: of the file's hash,
+    or of the id of the newest release in ``same_file``, because a file can have several releases."""
     from dcnr.roles.model_sources import exact_release
 
     name, digest = str(origin["gguf"]), str(origin["digest"])
@@ -281,9 +280,8 @@ def _free_name(net: Client, origin: Mapping[str, str | int], model: GgufImport) 
         "another tokenizer or chat template" if taken.release.origin.get("digest") == digest else "other weights"
     )
     warn(f"the release {name} has {difference}, so this import gets a name of its own")
-    if any(known.release.origin.get("digest") == digest for known in net.releases()):
-        digest = sha256_of(digest.encode() + model.tokenizer + model.chat_template.encode())
-    return f"{name}-{digest[:8]}"
+    suffix = same_file[-1].release.id if same_file else digest
+    return f"{name}-{suffix[:8]}"
 
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:

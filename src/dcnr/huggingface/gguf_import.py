@@ -71,14 +71,17 @@ class GgufImport(ModelDescription):
         return replace(model, origin=origin, chat_template=self.chat_template, remarks=self.remarks)
 
     def release_among(self, releases: Sequence[ReleaseInfo]) -> ReleaseInfo | None:
-        """Of the releases of this model's file, oldest first, returns the one that reads text as this import does. Unless this import has
-        a given chat template, the newest release that was given one comes first."""
+        """Of the releases of this model's file, oldest first, returns the one that makes this import unnecessary.
+
+        The file's name means the newest release that was given a chat template, so giving another template always needs a new release.
+        """
         tokenizer = sha256_of(self.tokenizer)
         fitting = [known for known in releases if known.release.reads == tokenizer]
         chosen = [known for known in fitting if GIVEN_TEMPLATE in known.release.origin]
         if chosen and GIVEN_TEMPLATE not in self.origin:
             return chosen[-1]
-        return next((known for known in fitting if known.release.chat_template == self.chat_template), None)
+        candidates = chosen[-1:] or fitting
+        return next((known for known in candidates if known.release.chat_template == self.chat_template), None)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
