@@ -252,3 +252,15 @@ def test_preemption_for_other_tenants_changes_no_token(questions, blocks, snapsh
             model.step()
     model.finish()
     assert all(seq.token_ids == expected for seq, expected in asked)
+
+
+def test_a_prompt_that_fits_beside_no_other_sequence_waits_for_only_one():
+    model = Model(blocks=20, slots=6, max_num_seqs=6)
+    for number in range(12):
+        model.scheduler.add([number, 1], 12, cache_salt="a")
+    model.step()
+    long = model.scheduler.add([9] * 19 * BLOCK, 20 * BLOCK, cache_salt="b")
+    ended = []
+    while long not in model.scheduler.running:
+        ended += model.step()
+    assert len(ended) == 1

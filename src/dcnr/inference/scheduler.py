@@ -275,10 +275,15 @@ class Scheduler:
             num_blocks = self._blocks_for(seq.num_needed_tokens)
             if not self._has_room(num_blocks):
                 # With a difference of one, two tenants would preempt each other in turn.
-                if max(running.values(), default=0) <= running[seq.cache_salt] + 1:
-                    break
-                self._preempt(self._victim())
-                continue
+                preempts = max(running.values(), default=0) > running[seq.cache_salt] + 1
+                if preempts:
+                    self._preempt(self._victim())
+                # The sequence holds up the queue, so it must win ties. Otherwise the others would run before it, one at a time.
+                self.waiting.remove(seq)
+                self.waiting.appendleft(seq)
+                if preempts:
+                    continue
+                break
             self.waiting.remove(seq)
             slot, prefix = self._allocate(output, seq, num_blocks)
             if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
