@@ -28,6 +28,7 @@ from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
+from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -885,3 +886,17 @@ def test_a_pnode_with_too_little_memory_for_a_served_model_is_told_so() -> None:
     small, large = (why_idle(peer, bench.effects.nodes[peer], (), bench.models.sizes()) for peer in peers)
     assert small.startswith("not used to serve 'words': it has less memory than the")
     assert large == ""
+
+
+def test_a_client_that_leaves_before_the_ledger_is_read_gets_no_replica() -> None:
+    world = Bench()
+    distrust = Distrust(world.effects, lambda peer, begins: None)
+    world.models = ServedModels(world.effects, distrust)
+    world.join("one")
+    world.follow(1)
+    world.follow(2)
+    assert not world.told
+    world.models.gone(1)
+    distrust.ledger_read(())
+    world.settle()
+    assert list(world.told) == [2]

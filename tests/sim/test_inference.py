@@ -152,6 +152,7 @@ def test_a_contradicted_pnode_serves_nothing_after_a_restart_of_the_orchestrator
     town.kill(town.orchestrator)
     town.slow_store(0.5)
     town.start(town.orchestrator)
+    town.run_till(lambda: town.orchestrator.machine.ready, "the orchestrator answers requests")
     told = town.ask(m.FollowReplicas(target="words"), for_s=40.0)
     assert {(news.replicas, news.distrusted) for news in told} == {((), (liar.peer,))}
     assert 0 < town.info(liar).distrust_s <= DISTRUST_S - 40.0

@@ -142,7 +142,10 @@ class OrchestratorMachine:
             self._operators = Operators(self._effects, community, self._admissions)
         planner = Planner(self._effects, self._ledger)
         self._serving = Serving(self._effects, planner)
-        self._models = ServedModels(self._effects)
+        self._distrust = Distrust(self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins))
+        if self._ledger is not None:
+            self._ledger.on_read = self._distrust.ledger_read
+        self._models = ServedModels(self._effects, None if self._ledger is None else self._distrust)
         self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
         self._gossip: Gossip | None = None
         if community is not None and presence is not None:
@@ -159,9 +162,6 @@ class OrchestratorMachine:
             )
         self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
-        self._distrust = Distrust(self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins))
-        if self._ledger is not None:
-            self._ledger.on_read = self._distrust.ledger_read
         self._response_audits: ResponseAudits | None = None
         if self._admissions is not None:
             self._response_audits = ResponseAudits(
@@ -406,9 +406,6 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.DeliverQueue():
                 return await self._govern(message)
-            case m.FollowReplicas() if self._ledger is not None:
-                await self._distrust.wait_until_read()
-                return await self._clients.answer(request, message)
             case _:
                 return await self._clients.answer(request, message)
 

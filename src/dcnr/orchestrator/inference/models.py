@@ -16,6 +16,7 @@ from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
+from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -49,8 +50,9 @@ class _Subscription:
 class ServedModels:
     """The models that an orchestrator has replicas of, and the clients that subscribe to them."""
 
-    def __init__(self, effects: Effects) -> None:
-        self._effects = effects
+    def __init__(self, effects: Effects, distrust: Distrust | None = None) -> None:
+        """``distrust``: in a community, no replica is named before this has read the store."""
+        self._effects, self._distrust = effects, distrust
         self._subscriptions: dict[tuple[str, str], _Subscription] = {}
         self._served: dict[str, ReplicaSet] = {}
         """Replica sets by the id of their model version. Several names may mean the same release or checkpoint."""
@@ -95,6 +97,8 @@ class ServedModels:
             self._reconcile_regularly()
 
     async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
+        if self._distrust is not None:
+            await self._distrust.wait_until_read()
         weights = await find(name, precision)
         if weights.network.gguf:
             return weights.in_precision(GGUF_FORMAT.name)

@@ -130,7 +130,6 @@ class StandbyMachine(OrchestratorMachine):
             if reason := self.stale:
                 raise Unreachable(reason + f". It waits for {self.waits_for}" * bool(self.waits_for))
         if isinstance(message, m.FollowReplicas):
-            await self._distrust.wait_until_read()
             await self._models.follow(request, message, self._release)
             return None
         if isinstance(message, m.GetNetwork):
