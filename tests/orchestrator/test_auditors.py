@@ -50,7 +50,7 @@ class Office:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, **nodes: Any) -> None:
         monkeypatch.setattr(auditors, "Recomputation", Running)
         self.effects: Any = new_effects()
-        self.effects.nodes = nodes
+        self.effects.nodes.update(nodes)
         draws: Any = None
         self.auditors = Auditors(self.effects, draws, None)
         self.found: list[PeerId | None] = []
@@ -103,6 +103,13 @@ def test_an_auditor_needs_the_memory_and_one_that_is_full_bars_nobody_else(monke
     office.find(memory_bytes=100, full=["full"])
     office.find(memory_bytes=101)
     assert office.found == ["busy", None]
+
+
+def test_a_distrusted_pnode_audits_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    office = Office(monkeypatch, audited=node(), auditor=node())
+    office.effects.nodes.distrust(PeerId("auditor"))
+    office.find()
+    assert office.found == [None]
 
 
 def test_an_audit_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Auditors that cannot connect to the audited PNode: nobody counts as withholding data, and a liar gains nothing by it."""
+"""Auditors that cannot connect to the audited PNode: nobody counts as withholding data, and two such auditors cause a rollback."""
 
 from __future__ import annotations
 
@@ -59,13 +59,14 @@ def pipeline(pnodes, **changes):
     return change
 
 
-def test_auditors_that_reach_nobody_cost_no_pnode_its_credit_or_its_record(monkeypatch, works):
+def test_auditors_that_reach_nobody_cost_no_pnode_its_credit_or_its_record(monkeypatch, works, events):
     targets = cut(monkeypatch, lambda process, target, effect: isinstance(effect, FetchRetained))
     stats = finished(pipeline(2, trusted=1))
     assert targets
     assert {work.obstacle for work in works} - {""} == {UNREACHABLE}
     assert all(work.flops and work.result != WITHHELD for work in works)
     assert (stats["quarantined"], stats["corrections"]) == ({}, 0)
+    assert {data["reason"] for kind, data in events if kind == "audit_undecided"} == {"they could not connect to it"}
 
 
 def test_the_steps_of_a_liar_that_refuses_connections_are_computed_again(monkeypatch, works, events):

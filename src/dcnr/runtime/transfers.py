@@ -96,6 +96,7 @@ class Transfers:
         try:
             event = await self._outcome(effect)
         except (DCNRError, OSError) as error:
+            # A refusal may come from a relay or a rate limit, and so proves no more than a closed port.
             event = TransferFailed(
                 id=effect.id, reason=str(error), unreachable=isinstance(error, Unreachable | Refused)
             )

@@ -116,7 +116,7 @@ def is_withheld(outcomes: Sequence[AuditorOutcome]) -> bool:
 
 def is_not_shown(outcomes: Sequence[AuditorOutcome]) -> bool:
     """Whether two auditors did not get the audited PNode's tensors, whoever is at fault. Such steps are computed again, so that a liar
-    gains nothing by refusing connections."""
+    cannot keep them by refusing connections."""
     return sum(outcome.lacks_inputs for outcome in outcomes) >= 2
 
 

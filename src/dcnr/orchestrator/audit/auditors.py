@@ -206,6 +206,7 @@ class Auditors:
             if node.available
             and peer not in query.excluded
             and peer not in query.full
+            and not nodes.distrusted_s(peer)
             and node.capabilities.memory_bytes >= query.memory_bytes
             and node.operator not in operators
             and not lacks_torch(query.network, node.capabilities)

@@ -139,17 +139,23 @@ class Verdicts:
         if computed:
             self._auditors.suspect(peer)
             reason = OBSTACLES[UNTRUSTED] if untrusted else "they disagree, and no other PNode can decide"
-            data = {"peer": peer, "auditors": [outcome.auditor for outcome in outcomes], "reason": reason}
-            self._context.effects.emit("audit_undecided", self._context.id, data)
+            self._warn(peer, outcomes, reason)
         if untrusted:
             audit.obstacle = UNTRUSTED
         elif any(outcome.gone for outcome in outcomes):
             audit.obstacle = GONE
+        elif outcomes and all(outcome.unreachable for outcome in outcomes):
+            audit.obstacle = UNREACHABLE
+            self._warn(peer, outcomes, "they could not connect to it")
         elif outcomes:
-            audit.obstacle = UNREACHABLE if all(outcome.unreachable for outcome in outcomes) else UNDECIDED
+            audit.obstacle = UNDECIDED
         else:
             audit.obstacle = BUSY if self._auditors.has(query) else self._auditors.shortage(query)
         return UNAUDITED
+
+    def _warn(self, peer: PeerId, outcomes: Sequence[AuditorOutcome], reason: str) -> None:
+        data = {"peer": peer, "auditors": [outcome.auditor for outcome in outcomes], "reason": reason}
+        self._context.effects.emit("audit_undecided", self._context.id, data)
 
     def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[DirectedEdge, TensorReceiver]:
         """The receivers of a host's output tensors, for those tensors that can be compared across numeric classes."""
