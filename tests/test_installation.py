@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.errors import Unavailable
 from dcnr.installation import REQUIREMENTS, TORCH, extra_command, pip_command, torch_command
+from dcnr.roles.capabilities import measure_capabilities
 from tests.sources import ROOT, SRC
 
 
@@ -78,3 +80,14 @@ def test_the_printed_command_installs_into_an_environment_that_is_not_active(tmp
     command = subprocess.check_output([environment / "bin" / "python", "-c", program], env=variables, text=True)
     subprocess.run(["sh", "-c", command], env=variables, check=True)
     assert (packages / "gguf.py").is_file()
+
+
+def test_a_pnode_without_kernels_and_torch_gets_two_alternatives(monkeypatch):
+    monkeypatch.setattr(os, "environ", dict(os.environ))  # The measurement sets variables.
+    for package in ("torch", "llvmlite"):
+        monkeypatch.setitem(sys.modules, package, None)
+    with pytest.raises(Unavailable, match="One of them is enough") as raised:
+        measure_capabilities(1, None, portable=False)
+    _, kernels, torch = str(raised.value).splitlines()
+    assert kernels.endswith(extra_command("light"))
+    assert torch.endswith(torch_command())

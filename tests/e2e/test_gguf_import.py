@@ -80,7 +80,7 @@ def test_a_missing_chat_template_is_named_and_can_be_given(network, tmp_path, mo
     bare = rewritten(file, tmp_path / "bare.gguf", {"tokenizer.chat_template": None})
     add_to_ollama(tmp_path, "registry.ollama.ai/library/club/latest", bare, template="Q: {{ .Prompt }} A:")
     assert "Modelfile cannot be imported" in warnings_of(net, "model", "import-gguf", "club")
-    advice = "club:latest has no chat template, so .* --chat-template"
+    advice = "club:latest has no chat template, so .* import-gguf club:latest --chat-template TEMPLATE"
     assert re.search(advice, warnings_of(net, "chat", "club", "--max-tokens", 1, typed="Hello\n"))
     served = []
 
@@ -97,7 +97,7 @@ def test_a_missing_chat_template_is_named_and_can_be_given(network, tmp_path, mo
     (given := tmp_path / "own.jinja").write_text(template := "Q: {{ messages[-1].content }} A:")
     again = ("model", "import-gguf", "club", "--chat-template")
     assert "never changes" in command(net, *again, given, "--name", "club:latest", fails=True)
-    name = command(net, *again, given)
+    name = re.search(r"use the name (\S+)", warnings_of(net, *again, given))[1]
     assert (name[:12], net.weights(name).chat_template) == ("club:latest-", template)
     assert with_hub(net, "club", False) == command(net, *again, name) == name
     for choice, expected in (("none", ""), (given, template)):  # Each was in use before.

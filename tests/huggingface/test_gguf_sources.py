@@ -89,8 +89,9 @@ def test_a_tag_chooses_the_file(tag, expected):
 )
 def test_a_companion_file_is_never_the_model(other):
     assert choose(REPO, [other, "long-name-of-a-model.gguf"]) == ["long-name-of-a-model.gguf"]
-    with pytest.raises(UnknownName):
-        choose(REPO, [other], "Q4_K_M")
+    for tag in ("Q4_K_M", "latest"):
+        with pytest.raises(UnknownName, match=f"such as {other}, whose name means a draft model"):
+            choose(REPO, [other], tag)
 
 
 def test_the_default_is_the_nearest_variant_that_can_be_imported():

@@ -1,6 +1,8 @@
 """What Ollama's files lack: the defaults of their tokenizers, and their chat templates."""
 
 import json
+import shlex
+import shutil
 
 import pytest
 from gguf import TokenType
@@ -14,6 +16,7 @@ from dcnr.huggingface.gguf_sources import on_disk
 from dcnr.huggingface.gguf_tokenizer_table import BYTES
 from dcnr.inference.chat.output import reasoning_markers
 from dcnr.inference.chat.rendering import render
+from dcnr.inference.chat.templates import no_template_warning
 from dcnr.roles.model_sources import locate, resolved
 from dcnr.roles.template_sources import given_template
 from tests import hub_server
@@ -171,6 +174,8 @@ SAVED = {
     "powershell": OWN.replace("\n", "\r\n").encode("utf-16"),
     "tokenizer_config.json": json.dumps({"chat_template": OWN}, indent=1).encode("utf-8-sig"),
     "redirected.json": json.dumps({"chat_template": OWN}).encode("utf-16"),
+    "quoted.txt": json.dumps(OWN).encode(),
+    "line.txt": f'  "chat_template": {json.dumps(OWN)},\r\n'.encode("utf-16"),
     "named.json": json.dumps({"chat_template": [{"name": "default", "template": OWN}]}).encode(),
 }
 REFUSED = {
@@ -178,6 +183,9 @@ REFUSED = {
     "a Go template, as": b"<|im_start|>user\n{{ .Prompt }}<|im_end|>",
     "no chat template": b'{"bos_token": "<s>"}',
     "text that leaves out the messages": b"# A README",
+    "a web page": f"<!DOCTYPE html><html><pre>{OWN}</pre></html>".encode(),
+    "text in quotes that is not one": f'"chat_template": {json.dumps(OWN)},\n"eos_token": "</s>",'.encode(),
+    ".n in place of line breaks": json.dumps(OWN)[1:-1].encode(),
     "an error": b"{% for message in messages %}",
     "bytes that are not UTF-8": b"\x80\x81",
 }
@@ -211,6 +219,24 @@ def test_a_template_comes_from_another_model_without_its_weights(llama, tmp_path
         hub.models["somebody/bare"] = {"bare.gguf": with_tokens(llama, tmp_path, IM).read_bytes()}
         model = read_gguf(resolved(locate("somebody/bare")), chat_template=OWN).fetched()
     assert (conversation(model)[0], model.remarks) == ("<bos>Grüße\nS", ())
+
+
+@pytest.mark.parametrize("stored", [None, "{{ raise_exception('System role not supported') }}"])
+def test_a_gguf_model_gives_the_template_of_its_import(stored, tmp_path):
+    donor = with_tokens(tiny("gemma3").save(tmp_path), tmp_path, GEMMA, metadata={"tokenizer.chat_template": stored})
+    model = read_gguf(on_disk(donor), chat_template=given_template(str(donor), NO_NETWORK))
+    assert "<start_of_turn>" in model.chat_template == dcnr.pretrained(donor).chat_template
+
+
+def test_the_warning_names_a_source_that_the_import_finds(llama, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copy(llama, tmp_path / "my model").parent)
+    with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
+        hub.models["somebody/two"] = {"Q8_0/m-Q8_0.gguf": llama.read_bytes(), "m-Q4_K_M.gguf": b"other"}
+        for source in (tmp_path / "my model", "somebody/two:Q8_0"):
+            origin = resolved(locate(source)).origin()
+            command = shlex.split(no_template_warning("m", origin).split("`")[-2])
+            assert resolved(locate(command[3], only_gguf=True)).origin() == origin
+    assert "import-gguf" not in no_template_warning("m", {"hub": "somebody/other"})
 
 
 def test_a_template_for_another_vocabulary_is_named(llama, tmp_path):

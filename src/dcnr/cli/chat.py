@@ -67,7 +67,7 @@ def chat(
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
         from dcnr.inference.chat.output import has_thinking_switch, reasoning_markers
-        from dcnr.inference.chat.templates import NO_TEMPLATE
+        from dcnr.inference.chat.templates import no_template_warning
         from dcnr.roles.client import connect
 
         with connect(address) as net:
@@ -80,8 +80,9 @@ def chat(
             think=think,
         )
         with _conversation(address, target, settings) as (loop, conversation):
-            if not (template := loop.run(conversation.model()).chat_template):
-                warn(f"{target} {NO_TEMPLATE}")
+            model = loop.run(conversation.model())
+            if not (template := model.chat_template):
+                warn(no_template_warning(target, model.origin))
             elif think and not (has_thinking_switch(template) or reasoning_markers(template, "")):
                 warn(f"--think has no effect, because the chat template of {target} has no thinking mode")
             if sys.stdin.isatty():

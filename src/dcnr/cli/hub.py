@@ -279,9 +279,10 @@ def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence
     difference = (
         "another tokenizer or chat template" if taken.release.origin.get("digest") == digest else "other weights"
     )
-    warn(f"the release {name} has {difference}, so this import gets a name of its own")
     suffix = same_file[-1].release.id if same_file else digest
-    return f"{name}-{suffix[:8]}"
+    free = f"{name}-{suffix[:8]}"
+    warn(f"the release {name} has {difference} and never changes: use the name {free} for this import")
+    return free
 
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:

@@ -73,6 +73,11 @@ class TextModel(Protocol):
         ...
 
     @property
+    def origin(self) -> Mapping[str, str | int]:
+        """Where the model's release is from; empty without a release."""
+        ...
+
+    @property
     def generation(self) -> Mapping[str, Any]:
         """The model's generation defaults, under the names of Hugging Face's ``generation_config.json``."""
         ...

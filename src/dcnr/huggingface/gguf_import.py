@@ -21,7 +21,7 @@ from dcnr.huggingface.gguf_dialects import text_model, unmerged
 from dcnr.huggingface.gguf_layout import gguf_tensors, is_matrix, unread_tensors
 from dcnr.huggingface.gguf_reader import GgufTensor, read_header
 from dcnr.huggingface.gguf_sources import GgufSource, on_hub
-from dcnr.huggingface.gguf_tokenizer import TextParts, read_text
+from dcnr.huggingface.gguf_tokenizer import TextParts, file_template, read_text
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.usual_templates import usual_format
@@ -193,6 +193,16 @@ def read_gguf(
         _source=source,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
     )
+
+
+def imported_template(source: GgufSource) -> str:
+    """Returns the chat template that an import of a model chooses, '' = none. Its tensors need not be supported."""
+    metadata = text_model(read_header(source.parts)).metadata
+    tokens = metadata.get("tokenizer.ggml.tokens")
+    with _about(source.name):
+        if (template := file_template(metadata)) or not isinstance(tokens, list):
+            return template
+        return _chosen_template(read_text(metadata, len(tokens)), metadata, source, None)[0]
 
 
 def _chosen_template(

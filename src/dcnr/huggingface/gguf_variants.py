@@ -93,6 +93,11 @@ def choose(where: str, files: Collection[str], tag: str = LATEST) -> list[str]:
     matches += [file for variant in wanted for file in models if variant_of(file) == variant]
     if tag.lower() == LATEST:
         matches += models
+    if not matches and not models and (companions := sorted(filter(is_gguf_name, files))):
+        raise UnknownName(
+            f"{where}: found only GGUF files such as {companions[0]}, whose name means a draft model, a vision projector or an "
+            "importance matrix: add the file of the model itself, or name a file if it is a complete model"
+        )
     if not matches:
         known = ", ".join(sorted(variants_of(files)))
         raise UnknownName(f"{where} has no GGUF file" + f" {tag}, but these variants: {known}" * bool(known))

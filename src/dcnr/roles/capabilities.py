@@ -12,7 +12,7 @@ from dcnr.compute.environment import measure_kernels, variables
 from dcnr.compute.speed import numpy_gflops
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
-from dcnr.installation import has_torch, torch_missing
+from dcnr.installation import has_torch, torch_command
 from dcnr.protocol.messages import Capabilities
 
 logger = logging.getLogger("dcnr.roles.pnode")
@@ -61,7 +61,11 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     lacking = set() if portable else {PORTABLE}
     if reason := why_no_int8_training():
         if light:
-            raise torch_missing(f"{reason}. Without the native kernels, a PNode")
+            raise Unavailable(
+                "a PNode needs the native kernels or torch, and has neither. One of them is enough:\n"
+                f"  for the native kernels, {reason}\n"
+                f"  for torch: {torch_command()}"
+            )
         logger.warning("this machine neither trains on int8 weights nor serves GGUF weights: %s", reason)
         lacking |= {LORA_INT8, GGUF_FORMAT.feature}
     if memory_bytes is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import json
 import os
 import re
 from pathlib import Path
@@ -10,9 +11,8 @@ from typing import TYPE_CHECKING
 
 from dcnr.errors import UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_reader import read_header
+from dcnr.huggingface.gguf_import import imported_template
 from dcnr.huggingface.gguf_sources import GgufSource
-from dcnr.huggingface.gguf_tokenizer import file_template
 from dcnr.huggingface.modelfile import render_probes, shows_question
 from dcnr.huggingface.small_files import read_bytes, read_json, read_template, template_in
 from dcnr.roles.model_sources import is_published, outside_network
@@ -24,6 +24,9 @@ NONE = "none"
 """The value that means no chat template, as for a base model."""
 _GO_TEMPLATE = re.compile(r"\{\{[^{}]*\.(?:Prompt|System|Messages|Response)\b")
 _JSON_OBJECT = re.compile(r'\s*\{\s*["}]')
+_JSON_STRING = re.compile(r'\s*(?:"chat_template"\s*:\s*)?(".*")[\s,]*', re.DOTALL)
+"""Matches the value or the whole line of a template, as it is copied from a ``tokenizer_config.json``."""
+_WEB_PAGE = re.compile(r"\s*<(?:!doctype|!--|html)", re.IGNORECASE)
 _FILE_BYTES_MOST = 16 << 20
 """Limit for a file with a template. A ``tokenizer_config.json`` may list thousands of tokens."""
 _EXPECTED = "expected a Jinja template, as in a chat_template.jinja or tokenizer_config.json, or a model that has one"
@@ -44,6 +47,8 @@ def given_template(source: str, net: Client) -> str:
         if _GO_TEMPLATE.search(template):
             raise _refusal(source, "a Go template, as in Ollama's Modelfiles")
         raise _refusal(source, "text that leaves out the messages" if isinstance(probe, str) else f"an error ({probe})")
+    if "\\n" in str(probe) and "\n" not in str(probe):
+        raise _refusal(source, "\\n in place of line breaks, as in a JSON string without its quotes")
     return template
 
 
@@ -54,8 +59,8 @@ def _read(source: str, net: Client) -> str:
     if not os.path.exists(path) and (source.startswith((".", "/", "~")) or path.suffix in (".jinja", ".json")):
         raise _refusal(source, "no such file")
     match outside_network(source, net):
-        case GgufSource(parts=parts):
-            return file_template(read_header(parts).metadata)
+        case GgufSource() as model:
+            return imported_template(model)
         case hub.OnHub() as on_hub:
             return read_template(hub.describe(on_hub))
         case name:
@@ -63,7 +68,7 @@ def _read(source: str, net: Client) -> str:
 
 
 def _in_file(path: Path) -> str:
-    """Reads a Jinja file or a JSON file with the field ``chat_template``, in UTF-8 or in the UTF-16 of PowerShell's redirection."""
+    """Reads a Jinja file, a JSON file with the field ``chat_template`` or a copy of that field, in UTF-8 or in the UTF-16 of PowerShell's redirection."""
     if path.stat().st_size > _FILE_BYTES_MOST:
         raise _refusal(str(path), f"more than {_FILE_BYTES_MOST:,} bytes")
     data = read_bytes(path)
@@ -71,6 +76,13 @@ def _in_file(path: Path) -> str:
         text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
     except UnicodeDecodeError:
         raise _refusal(str(path), "bytes that are not UTF-8") from None
+    if _WEB_PAGE.match(text):
+        raise _refusal(str(path), "a web page in place of the raw file")
+    if copied := _JSON_STRING.fullmatch(text):
+        try:
+            return str(json.loads(copied[1]))
+        except ValueError:
+            raise _refusal(str(path), "text in quotes that is not one JSON string") from None
     return template_in(read_json(path)) if _JSON_OBJECT.match(text) else text.replace("\r\n", "\n")
 
 

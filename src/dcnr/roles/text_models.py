@@ -19,7 +19,7 @@ from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unava
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.templates import NO_TEMPLATE, PLAIN_STOPS, ChatTemplates
+from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates, no_template_warning
 from dcnr.inference.chat.tools import CallFormat, with_template_ids
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
@@ -114,6 +114,10 @@ class TextModel(ChatFormat):
     context: int
 
     @property
+    def origin(self) -> Mapping[str, str | int]:
+        return {} if self.release is None else self.release.origin
+
+    @property
     def begin(self) -> int | None:
         name = self.named.get("bos_token")
         named = (token for token, content in self.tokenizer.added.items() if content == name)
@@ -197,7 +201,7 @@ class TextModels:
         of a missing chat template."""
         model = await self.model(name)
         if not model.chat_template:
-            self._warn(f"{name} {NO_TEMPLATE}")
+            self._warn(no_template_warning(name, model.origin))
         generator, said = model.generator, ""
         if isinstance(generator, CachedGenerator):
             replicas = generator.answers.replicas

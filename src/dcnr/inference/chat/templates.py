@@ -13,6 +13,7 @@ from dcnr.inference.chat.call_probe import PROBES, recognized
 from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.tools import CallFormat, reads_tools
 from dcnr.platform import sandbox
+from dcnr.platform.shell import command_line
 from dcnr.runtime import children
 
 PLAIN = (
@@ -24,11 +25,22 @@ PLAIN = (
 """The fallback template for base models, which have no chat template."""
 PLAIN_STOPS = ("\nUser:",)
 """Stop strings for the fallback template: a base model would also write the user's next message."""
-NO_TEMPLATE = (
-    "has no chat template, so conversations are written as plain text with `User:`, which suits only a base model. A GGUF model gets "
-    "one with `dcnr model import-gguf --chat-template`"
-)
-"""The warning about a model that is served with the fallback template. It follows the model's name."""
+
+
+def no_template_warning(name: str, origin: Mapping[str, str | int]) -> str:
+    """Returns the warning about a model that is served with the fallback template. For a GGUF model, it has the command that adds one."""
+    warning = f"{name} has no chat template, so conversations are written as plain text with `User:`, which suits only a base model"
+    if "gguf" not in origin:
+        return warning
+    place = ""
+    if "ollama" in origin:
+        source = str(origin["ollama"])
+    elif "hub" in origin:
+        source = f"{origin['hub']}:{origin.get('file')}"
+    else:  # An origin does not have the folder.
+        source, place = f"./{origin.get('file')}", " in the folder of the GGUF file"
+    command = command_line("dcnr", "model", "import-gguf", source, "--chat-template", "TEMPLATE")
+    return f"{warning}. To get a new release with the template of a file or another model, run `{command}`{place}"
 
 
 class ChatTemplates:
