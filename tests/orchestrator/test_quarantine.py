@@ -57,7 +57,9 @@ def test_a_quarantined_pnode_hands_over_its_work_and_its_owner_learns_why() -> N
     assert nodes[wrong.peer].quarantine.startswith("its results of steps 1 to 9 of session xxxxxxxxxxxx were wrong")
     assert 3500 < nodes[wrong.peer].quarantine_s < 3600
     said = sentence(wrong.machine.activity(), None, "")  # type: ignore[union-attr]
-    assert said.startswith("the community gives this machine no work for 60 minutes: its results of steps 1 to 9")
+    assert said.startswith("the community gives this machine no work until ")
+    assert ": its results of steps 1 to 9" in said
+    assert 3500 < wrong.machine.activity().notice_until - wrong.machine._now < 3600  # type: ignore[union-attr]
     assert "`dcnr doctor --compute` tests the machine" in said
     assert sentence(other.machine.activity(), None, "").startswith("computing")  # type: ignore[union-attr]
     assert not any("no_place_to_move" in line or ": Rollback" in line for line in stage.lines)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -10,7 +11,8 @@ import pytest
 from dcnr.ids import SessionId
 from dcnr.pnode.activity import Activity, sentence, trust
 from dcnr.protocol.messages import Quarantined, Status, WorkerRestart
-from dcnr.roles.volunteer import Narrator
+from dcnr.roles.pnode_process import PNodeProcess
+from dcnr.roles.volunteer import Narrator, local_time
 
 ACTIVE = Activity(
     orchestrators=("h:1",),
@@ -47,12 +49,27 @@ def test_computing_for_an_audit_is_not_shown_as_a_session() -> None:
     assert sentence(auditing, None, "") == "computing 1 VNode of 'gpt' (to check another PNode)"
 
 
-def test_a_quarantine_is_shown_with_its_length_its_reason_and_what_to_do() -> None:
-    for seconds, length in ((100.0, "2 minutes"), (3599.6, "60 minutes"), (7200.0, "2 hours")):
-        quarantined = replace(ACTIVE, quarantine=Quarantined(reason="wrong results", seconds=seconds))
-        text = sentence(quarantined, None, "")
-        assert text.startswith(f"the community gives this machine no work for {length}: wrong results. Faulty memory")
+def test_a_quarantine_is_shown_with_its_end_its_reason_and_what_to_do() -> None:
+    quarantined = replace(ACTIVE, quarantine=Quarantined(reason="wrong results", seconds=60.0), notice_until=7200.0)
+    text = sentence(quarantined, None, "", lambda instant: f"hour {instant / 3600:g}")
+    assert text.startswith("the community gives this machine no work until hour 2: wrong results. Faulty memory")
     assert sentence(replace(quarantined, orchestrators=()), None, "").startswith("waiting for an orchestrator")
+
+
+def test_an_end_is_shown_as_a_local_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks = {"time": lambda: 1e9, "monotonic": lambda: 500.0}
+    monkeypatch.setattr("dcnr.roles.volunteer.time", SimpleNamespace(**vars(time) | clocks))
+    assert local_time(4100.0) == time.strftime("%Y-%m-%d %H:%M %z", time.localtime(1e9 + 3600))
+
+
+@pytest.mark.parametrize(("kind", "withheld"), [("quarantine", "work"), ("distrust", "inference requests")])
+def test_a_pnode_without_a_narrator_shows_a_notice_in_its_status(kind: str, withheld: str) -> None:
+    def status(activity: Activity) -> str:
+        return PNodeProcess.status(SimpleNamespace(narrator=None, activity=lambda: activity))
+
+    assert status(IDLE) == "waiting for work"
+    barred = replace(IDLE, **{kind: Quarantined(reason="wrong", seconds=60.0)})
+    assert status(barred).startswith(f"the community gives this machine no {withheld} until ")
 
 
 IDLE = replace(ACTIVE, hosted={})

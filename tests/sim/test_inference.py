@@ -135,7 +135,7 @@ def test_a_contradicted_pnode_is_shown_at_once_by_all_orchestrators_until_its_ti
     assert {"orchestrator tells: distrusted", "pnode-2 tells: distrusted"} <= set(town.lines)
     info = town.info(liar)
     assert (node_state(info), state_of(info), info.quarantine) == ("distrusted", "distrusted", "")
-    assert "no inference requests for 2 minutes: a trusted PNode has" in sentence(liar.machine.activity(), None, "")
+    assert "no inference requests until " in sentence(liar.machine.activity(), None, "")
     town.run_for(2 * town.limits.community_interval_s)
     assert town.info(liar, town.orchestrators[1]).distrust
     town.run_for(DISTRUST_S)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from dcnr.errors import DISK_LIMIT
@@ -37,6 +37,8 @@ class Activity:
     """The quarantine during which the community gives this PNode no work, if there is one."""
     distrust: Quarantined | None = None
     """The notice that the community sends this PNode no inference requests for a while, if there is one."""
+    notice_until: float = 0.0
+    """When the quarantine or the distrust ends, by the state machine's clock."""
     restart: WorkerRestart | None = None
     """The most recent restart of a worker process."""
     rest: str = ""
@@ -110,18 +112,29 @@ def describe_replica(serving: ServingState) -> str:
             return f"unable to serve {name}: {serving.reason}"
 
 
-def sentence(activity: Activity, status: Status | None, reason: str) -> str:
-    """Returns the PNode's status sentence. ``status`` is an orchestrator's, for an idle PNode; ``reason`` says why it is unavailable."""
+def sentence(activity: Activity, status: Status | None, reason: str, moment: Callable[[float], str] = str) -> str:
+    """Returns the PNode's status sentence. ``status`` is an orchestrator's, for an idle PNode; ``reason`` says why it is unavailable.
+    ``moment`` formats a time of the state machine's clock."""
+    return _with_notice(_work_sentence(activity, status, reason), activity, moment)
+
+
+def short_sentence(activity: Activity, moment: Callable[[float], str]) -> str:
+    """Returns the status sentence of a PNode that does not ask an orchestrator why it is idle."""
+    work = activity.rest or ("computing" if activity.working else "waiting for work")
+    return _with_notice(work, activity, moment)
+
+
+def _with_notice(work: str, activity: Activity, moment: Callable[[float], str]) -> str:
+    """Returns the sentence ``work``, extended or replaced by the notice that the PNode is distrusted or quarantined."""
     notice = activity.quarantine or activity.distrust
     if notice is None or not activity.linked or activity.departing:
-        return _work_sentence(activity, status, reason)
-    minutes = max(1, round(notice.seconds / 60))
-    lasts = f"{minutes} minutes" if minutes < 120 else f"{minutes / 60:.0f} hours"
+        return work
+    details = f"until {moment(activity.notice_until)}: {notice.reason}. {ADVICE}"
     if activity.quarantine is not None:
-        return f"the community gives this machine no work for {lasts}: {notice.reason}. {ADVICE}"
-    text = f"the community gives this machine no inference requests for {lasts}: {notice.reason}. {ADVICE}"
+        return f"the community gives this machine no work {details}"
+    text = f"the community gives this machine no inference requests {details}"
     if activity.hosted or activity.contributes or activity.paused:
-        return f"{_work_sentence(activity, status, reason)}; {text}"
+        return f"{work}; {text}"
     return text
 
 

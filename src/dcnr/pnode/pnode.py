@@ -324,6 +324,7 @@ class PNodeMachine:
             },
             quarantine=notice if notice and not notice.only_inference else None,
             distrust=notice if notice and notice.only_inference else None,
+            notice_until=self._quarantine[1] if self._quarantine else 0.0,
             restart=next(iter(self._restart), None),
             home_problem=self._home.problem,
             members={

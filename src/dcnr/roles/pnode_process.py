@@ -31,7 +31,7 @@ from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.platform import allocator, processes
-from dcnr.pnode.activity import Activity
+from dcnr.pnode.activity import Activity, short_sentence
 from dcnr.pnode.audit.misbehaving import announced
 from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
 from dcnr.pnode.continuation import CONTINUATION
@@ -49,7 +49,7 @@ from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, open_sources, seed_of, stop_on_signals
 from dcnr.roles.state import standby_home
 from dcnr.roles.training_workers import TrainingWorkers
-from dcnr.roles.volunteer import Narrator, VolunteerDashboard
+from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time
 from dcnr.runtime import children
 from dcnr.runtime.driver import Driver, Ports
 from dcnr.runtime.machine_name import alias
@@ -345,8 +345,7 @@ class PNodeProcess:
     def status(self) -> str:
         if self.narrator is not None:
             return self.narrator.lasting
-        activity = self.activity().lasting()
-        return activity.rest or ("computing" if activity.working else "waiting for work")
+        return short_sentence(self.activity().lasting(), local_time)
 
     def disk_bytes(self) -> int:
         return self.folder.space.used_bytes

@@ -33,6 +33,11 @@ _ASK_S = 20.0
 """Poll interval of an idle PNode for the orchestrator's status, and of its dashboard for validated work. There may be thousands."""
 
 
+def local_time(instant: float) -> str:
+    """Formats a time of the monotonic clock, which the state machine gets, in this machine's time zone."""
+    return time.strftime("%Y-%m-%d %H:%M %z", time.localtime(time.time() + instant - time.monotonic()))
+
+
 class Narrator:
     """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` tells each machine of its group.
     ``throttling`` returns :attr:`Activity.throttling`."""
@@ -67,7 +72,7 @@ class Narrator:
             return await client.call(message, LIMITS.dial_timeout_s)
 
     def _sentence(self, activity: Activity) -> str:
-        text = sentence(activity, self._status, self._reason)
+        text = sentence(activity, self._status, self._reason, local_time)
         text = text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
         return f"{text}. Add it, and start the PNode again: {torch_command()}" if NO_TORCH in text else text
 
