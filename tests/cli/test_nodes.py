@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
+from dcnr.cli.explain import _explain_pnode
 from dcnr.cli.nodes import _credit, _drained, node_state, nodes
+from dcnr.cli.status import _pnode_warnings
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.membership.names import invented
 from dcnr.protocol.messages import Capabilities, ContributorState, Credit, CreditList, Descriptor, NodeInfo
@@ -98,6 +100,19 @@ def test_the_state_says_why_a_pnode_gets_no_work() -> None:
     assert node_state(replace(node(leaving=True, quarantine="wrong"), colour="gone")) == "gone, quarantined"
     assert node_state(replace(node(), colour="gone", excluded=True)) == "gone, excluded"
     assert node_state(replace(node(leaving=True), colour="gone", paused=True)) == "paused"
+
+
+def test_explain_shows_the_same_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dcnr.planning.explanations.explain_pnode", lambda net, info: {})
+    for info in (node(distrust="differs"), node(quarantine="wrong"), node(excluded=True)):
+        assert _explain_pnode(None, info)["state"] == f"{node_state(info)}, heard 0.0 s ago"
+
+
+def test_status_warns_of_distrusted_and_quarantined_pnodes() -> None:
+    settled = [node(), node(quarantine="wrong", excluded=True)]
+    assert _pnode_warnings(settled) == []
+    (warning,) = _pnode_warnings([*settled, node(distrust="differs"), node(quarantine="wrong")])
+    assert warning.startswith("2 PNodes are distrusted or quarantined")
 
 
 def test_the_list_fits_a_terminal_with_whole_ids(

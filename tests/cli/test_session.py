@@ -38,8 +38,8 @@ def shown(*audits: AuditTally, step: int, settled_steps: int, **more: Any) -> di
 
 def test_the_chance_to_find_a_liar_is_that_of_a_pnode_that_took_part_all_the_time() -> None:
     assert shown(tally("a", 300, 30), tally("b", 100, 10), step=3000, settled_steps=3000) == {
-        "audits": "10.0% of the work of 3,000 steps (400 of 4,000 settled steps, counted for each PNode)",
-        "wrong results are found": "with a probability of 95.1% if one of 10 intervals is wrong, and of 25.9% if one of 100 is",
+        "audits": "10.0% of the work of 3,000 steps (400 audited of 4,000 settled steps, counted for each PNode)",
+        "wrong results are found": "with a probability of 95.1% if one of 10 ranges of steps is wrong, and of 25.9% if one of 100 is",
     }
 
 
@@ -52,7 +52,7 @@ def test_wrong_results_are_found_certainly_if_all_steps_were_computed_again() ->
 
 def test_steps_that_are_not_settled_count_as_not_audited() -> None:
     assert shown(tally("a", 1, 1), step=120, settled_steps=10) == {
-        "audits": "8.3% of the work of 120 steps (10 of 10 settled steps, counted for each PNode)",
+        "audits": "8.3% of the work of 120 steps (10 audited of 10 settled steps, counted for each PNode)",
         "not settled": "110 of 120 steps, whose audits are not over or were cancelled",
         "wrong results are found": "so far only in the settled steps, all of which other PNodes have computed, too",
     }
@@ -70,10 +70,24 @@ def test_a_session_without_audits_says_so() -> None:
     assert shown(step=5, settled_steps=0) == {"audits": "none: no step is settled yet, or the network has no community"}
 
 
+def test_inside_a_community_no_community_is_missed() -> None:
+    facts = audit_facts(info(step=5, record=RECORD.to_bytes()))
+    assert audits_in_words(facts, [node(untrusted=True)]) == {"audits": "none: no step is settled yet"}
+
+
+def test_it_says_how_many_steps_trusted_pnodes_have_computed() -> None:
+    tallies = tally("a", 3, 0), tally("b", 1, 0), tally("c", 1, 0)
+    facts = audit_facts(info(audits=tallies, step=30, settled_steps=30, record=RECORD.to_bytes()))
+    nodes = node("a", operator="key"), node("b", untrusted=True), node("c", operator="key", untrusted=True)
+    said = audits_in_words(facts, nodes)["trusted work"]
+    assert said == "PNodes that are trusted now have computed 30 of the 50 settled steps"
+    assert "trusted work" not in audits_in_words(facts, nodes[1:])
+
+
 def test_it_says_why_steps_could_not_be_audited() -> None:
     unaudited = Unaudited(obstacle="traffic", steps=2_000), Unaudited(obstacle="a reason of a later release", steps=1)
     assert shown(tally("a", 300, 0), step=3000, settled_steps=3000, unaudited=unaudited) == {
-        "audits": "0.0% of the work of 3,000 steps (0 of 3,000 settled steps, counted for each PNode)",
+        "audits": "0.0% of the work of 3,000 steps (0 audited of 3,000 settled steps, counted for each PNode)",
         "could not be audited": "2,000 steps: a PNode had received more than it keeps for auditors; 1 step: a reason of a later release",
     }
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.nodes import gpu_of, group_of, upload_speed
+from dcnr.cli.nodes import gpu_of, group_of, node_state, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, size
 from dcnr.errors import UnknownName
@@ -75,7 +75,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
     threads = info.capabilities.threads
     return {
         "pnode": info.descriptor.peer,
-        "state": f"{info.colour}, heard {info.silent_s:.1f} s ago",
+        "state": f"{node_state(info)}, heard {info.silent_s:.1f} s ago",
         "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' * (threads != 1)}, "
         f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
         "gpu": gpu_of(info),

@@ -95,7 +95,8 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     with open_client(network) as net:
         run = net.session(session)
         info, files = run.info(), run.files()
-        names = Names(() if json else net.nodes(), ids=Verbose.on)
+        nodes = () if json else net.nodes()
+    names = Names(nodes, ids=Verbose.on)
     record = json_module.loads(files.record)
     recorded = Record.from_bytes(files.record).recipe
     recipe = trained(recorded, map(Entry.from_bytes, files.entries)).to_json()
@@ -132,7 +133,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     facts["exactness"] = NOT_REPEATABLE * recorded.mixed
     if info.validation:
         facts["validation"] = (describe(parse(Evaluated.kind, info.validation)) or "").removeprefix("validation ")
-    facts |= audits_in_words(audit_facts(info))
+    facts |= audits_in_words(audit_facts(info), nodes)
     print_fields(
         {
             name: in_words(value)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from typing import TYPE_CHECKING
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -11,6 +13,9 @@ from dcnr.cli.show import standbys
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, size
 from dcnr.errors import Unavailable
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import NodeInfo
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -26,7 +31,9 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         problems: dict[str, str] = {}
         with suppress(Unavailable):  # It has just started and does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
-        names = Names(net.nodes() if problems and not json else (), ids=Verbose.on)
+        nodes = net.nodes()
+    names = Names(nodes, ids=Verbose.on)
+    warnings = [*standbys.warnings(now), *_pnode_warnings(nodes)]
     fields = {
         "orchestrator": now.descriptor.peer,
         "addresses": now.descriptor.addresses,
@@ -45,7 +52,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
             for one in now.standbys
         ],
-        "warnings": standbys.warnings(now),
+        "warnings": warnings,
     }
     if json:
         print_json(fields)
@@ -66,4 +73,13 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | {f"standby {one.peer[:12]}": standbys.described(one) for one in now.standbys}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
-        standbys.warn_of(standbys.warnings(now))
+        standbys.warn_of(warnings)
+
+
+def _pnode_warnings(nodes: Sequence[NodeInfo]) -> list[str]:
+    """Returns a warning if PNodes are distrusted or quarantined."""
+    count = sum(1 for info in nodes if (info.distrust or info.quarantine) and not info.excluded)
+    if not count:
+        return []
+    subject = "1 PNode is" if count == 1 else f"{count} PNodes are"
+    return [f"{subject} distrusted or quarantined. `dcnr nodes` says why, and until when"]

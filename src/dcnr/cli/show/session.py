@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json as json_module
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import SessionInfo
+    from dcnr.protocol.messages import NodeInfo, SessionInfo
 
 _ALMOST_ALL = 0.999
 """The largest share that is shown with one decimal and does not read as 100 %."""
@@ -60,7 +61,8 @@ def audit_facts(info: SessionInfo) -> dict[str, Any]:
     }
 
 
-def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
+def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> dict[str, str]:
+    """Describes the :func:`audit_facts` of a session. ``nodes``: the PNodes of its network."""
     from dcnr.trust.verdict import OBSTACLES
 
     reasons = [
@@ -70,8 +72,10 @@ def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
     not_possible = {"could not be audited": "; ".join(reasons)} if reasons else {}
     steps, settled = audits["session_steps"], audits["settled_steps"]
     if not audits["steps"]:
-        return {"audits": "none: no step is settled yet, or the network has no community", **not_possible}
-    counts = f"{audits['audited_steps']:,} of {audits['steps']:,} settled steps, counted for each PNode"
+        in_community = any(node.operator or node.untrusted for node in nodes)
+        other_cause = "" if in_community else ", or the network has no community"
+        return {"audits": f"none: no step is settled yet{other_cause}", **not_possible}
+    counts = f"{audits['audited_steps']:,} audited of {audits['steps']:,} settled steps, counted for each PNode"
     if not settled:  # The orchestrator is too old to say, or the session has returned to its beginning.
         words = {"audits": f"{counts}; the session has {steps:,} steps"}
     else:
@@ -81,6 +85,11 @@ def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
             words["not settled"] = (
                 f"{steps - settled:,} of {steps:,} steps, whose audits are not over or were cancelled"
             )
+    trusted = {node.descriptor.peer for node in nodes if node.operator and not node.untrusted}
+    if by_trusted := sum(tally["steps"] for peer, tally in audits["pnodes"].items() if peer in trusted):
+        words["trusted work"] = (
+            f"PNodes that are trusted now have computed {by_trusted:,} of the {audits['steps']:,} settled steps"
+        )
     words |= not_possible
     if audits["audited_steps"]:
         words["wrong results are found"] = _detection(audits)
@@ -93,7 +102,7 @@ def _detection(audits: dict[str, Any]) -> str:
     if audits["audited_steps"] < audits["steps"]:
         return (
             f"{'' if whole else 'in the settled steps, '}with a probability of {_percent(audits['found_if_one_of_10'], certain=False)} "
-            f"if one of 10 intervals is wrong, and of {_percent(audits['found_if_one_of_100'], certain=False)} if one of 100 is"
+            f"if one of 10 ranges of steps is wrong, and of {_percent(audits['found_if_one_of_100'], certain=False)} if one of 100 is"
         )
     if not whole:
         return "so far only in the settled steps, all of which other PNodes have computed, too"
