@@ -133,6 +133,8 @@ def test_a_windows_pnode_trains_and_serves_with_the_bits_of_linux_and_returns_af
             assert serving == linux.peer
             linux.kill()
 
+        # On a slow machine, the replica was unloaded meanwhile. It is loaded again while only the Linux PNode is trusted.
+        assert asyncio.run(answer(as_long_as(30))) == undisturbed
         trust(client, address, peer)
         continued = asyncio.run(answer(failed_over, 20, kill_linux))
         pnode.interrupt()
