@@ -340,7 +340,7 @@ def test_the_command_in_the_refusal_converts_a_tokenizer(make, monkeypatch):
     (folder / "merges.txt").write_text("#version: 0.2\na b\n")
     with pytest.raises(InvalidData, match=r"only as vocab\.json and merges\.txt") as caught:
         read_pretrained(folder)
-    program, *arguments = shlex.split(str(caught.value).partition("python -c")[2])
+    program, *arguments = shlex.split(str(caught.value).partition(" -P -c ")[2])
     monkeypatch.setattr(sys, "argv", ["-c", *arguments])
     exec(program, {})  # In this process, which has imported transformers already.
     assert tokenizers.Tokenizer.from_str(read_pretrained(folder).tokenizer.decode()).encode("aba").ids == [2, 0]

@@ -30,7 +30,8 @@ class Clock:
             nonce=lambda: "nonce",
             awake=0.0,
             send=lambda peer, message: self.sent.append(message),
-            after=lambda seconds, call: self.timers.append((self.effects.awake + seconds, call)),
+            after=lambda seconds, call, session: self.timers.append((self.effects.awake + seconds, call)),
+            cancel_timers=lambda session: self.timers.clear(),
             limits=LIMITS,
         )
         audit: Any = SimpleNamespace(
