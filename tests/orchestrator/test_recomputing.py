@@ -35,7 +35,7 @@ class Clock:
             limits=LIMITS,
         )
         audit: Any = SimpleNamespace(
-            interval=SimpleNamespace(first=1, instance=Instance(2), state=None),
+            interval=SimpleNamespace(first=1, instance=Instance(2), state=SimpleNamespace(window=2)),
             claims=(SimpleNamespace(received={}, grad_scale=0.5),) * STEPS,
             microbatches=1,
             segments=1,
