@@ -254,13 +254,25 @@ def test_preemption_for_other_tenants_changes_no_token(questions, blocks, snapsh
     assert all(seq.token_ids == expected for seq, expected in asked)
 
 
-def test_a_prompt_that_fits_beside_no_other_sequence_waits_for_only_one():
+def test_a_prompt_that_fits_beside_no_other_sequence_waits_only_for_the_running_ones():
     model = Model(blocks=20, slots=6, max_num_seqs=6)
     for number in range(12):
         model.scheduler.add([number, 1], 12, cache_salt="a")
     model.step()
+    running = list(model.scheduler.running)
     long = model.scheduler.add([9] * 19 * BLOCK, 20 * BLOCK, cache_salt="b")
     ended = []
     while long not in model.scheduler.running:
         ended += model.step()
-    assert len(ended) == 1
+    assert ended == running
+
+
+def test_nobody_is_preempted_for_a_prompt_that_would_not_fit_anyway():
+    model = Model(blocks=30, slots=6, max_num_seqs=6)
+    model.scheduler.add([7] * 12 * BLOCK, 16 * BLOCK, cache_salt="d")
+    short = [model.scheduler.add([number, 1], 12, cache_salt="a") for number in range(4)]
+    model.step()
+    long = model.scheduler.add([9] * 19 * BLOCK, 20 * BLOCK, cache_salt="b")
+    while any(len(seq.token_ids) < seq.max_len for seq in short):
+        model.step()
+        assert list(model.scheduler.waiting) == [long]

@@ -14,7 +14,7 @@ likely to branch off, and the state there is kept in a snapshot.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -268,23 +268,19 @@ class Scheduler:
         self.waiting.appendleft(seq)
 
     def _admit(self, output: SchedulerOutput) -> None:
-        """Moves sequences from waiting to running, while there is room or a tenant runs more than its share."""
+        """Moves sequences from waiting to running, while there is room or preempting those beyond their tenants' shares makes room."""
         while self.waiting:
             running = self._running_by_tenant()
             seq = min(self.waiting, key=lambda each: running[each.cache_salt])
             num_blocks = self._blocks_for(seq.num_needed_tokens)
-            if not self._has_room(num_blocks):
-                # With a difference of one, two tenants would preempt each other in turn.
-                preempts = max(running.values(), default=0) > running[seq.cache_salt] + 1
-                if preempts:
-                    self._preempt(self._victim())
-                # The sequence holds up the queue, so it must win ties. Otherwise the others would run before it, one at a time.
-                self.waiting.remove(seq)
-                self.waiting.appendleft(seq)
-                if preempts:
-                    continue
-                break
             self.waiting.remove(seq)
+            # Others keep as many as this tenant will run. With fewer, two tenants would preempt each other in turn.
+            if not self._has_room(num_blocks, self._oldest_of_each_tenant(running[seq.cache_salt] + 1)):
+                # The sequence holds up the queue, so it must win ties. Otherwise the others would run before it, one at a time.
+                self.waiting.appendleft(seq)
+                break
+            while not self._has_room(num_blocks, self.running):
+                self._preempt(self._victim())
             slot, prefix = self._allocate(output, seq, num_blocks)
             if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
                 seq.num_cached_tokens = prefix
@@ -297,13 +293,22 @@ class Scheduler:
             # A slot that is taken over keeps all its blocks until it is written.
             slot.num_computed_tokens, slot.num_blocks = prefix, max(num_blocks, slot.num_blocks)
 
-    def _has_room(self, num_blocks: int) -> bool:
-        """Whether ``max_num_seqs`` and the KV memory allow one more running sequence, with this many blocks."""
-        if len(self.running) >= self._max_num_seqs:
+    def _oldest_of_each_tenant(self, count: int) -> dict[Sequence, _Slot]:
+        """The running sequences that are left if each tenant keeps at most ``count``."""
+        kept, seen = {}, Counter[str]()
+        for seq, slot in self.running.items():
+            seen[seq.cache_salt] += 1
+            if seen[seq.cache_salt] <= count:
+                kept[seq] = slot
+        return kept
+
+    def _has_room(self, num_blocks: int, running: Mapping[Sequence, _Slot]) -> bool:
+        """Whether ``max_num_seqs`` and the KV memory allow a sequence with this many blocks beside ``running``."""
+        if len(running) >= self._max_num_seqs:
             return False
         # A spare block for each that can still grow, or the new sequence would soon be preempted.
-        spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in self.running.items())
-        return num_blocks + spare <= self._blocks_beside(self.running.values())
+        spare = sum(self._blocks_for(each.max_len - 1) > slot.num_blocks for each, slot in running.items())
+        return num_blocks + spare <= self._blocks_beside(running.values())
 
     def _release(self, slot: _Slot) -> None:
         """Ends the slot's sequence. Its keys and values stay, for prefix caching."""
