@@ -56,3 +56,17 @@ async def test_the_first_transfers_with_the_new_pnode_succeed(tmp_path: Path, po
                 await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, address)
                 assert await asyncio.to_thread(after.home.peer_snapshot, SESSION, SHA256) == DATA
             assert security.peer_at(address) == new.id
+
+
+async def test_a_pinned_address_that_stops_answering_does_not_hide_the_next_one(tmp_path: Path) -> None:
+    guard = await asyncio.to_thread(Guard, tmp_path / "home")
+    async with (
+        DataClient(resolved, LIMITS, channels=Member(tmp_path, AUDITOR).security) as client,
+        Member(tmp_path, OLD, snapshots=guard.shelf) as second,
+    ):
+        async with Member(tmp_path, OLD, snapshots=guard.shelf) as first:
+            addresses = f"{first.address},{second.address}"
+            await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, addresses)
+        with pytest.raises(Unreachable):
+            await client.get_object(NOBODY, SESSION, SHA256, TOKEN, addresses)
+        assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, addresses) == DATA

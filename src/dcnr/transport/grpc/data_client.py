@@ -224,10 +224,7 @@ class DataClient:
                 async for reply in replies:
                     yield from_proto(reply)
             except Unreachable:
-                # An address with a pinned certificate is not tested again: it would hide the others, or a new PNode at its place.
-                for each in addresses:
-                    self._opener.forget(each)
-                self._give_up(address, connection)
+                self._identify_again(address, connection)
                 raise
 
     # --- one attempt ---------------------------------------------------------------------------------------
@@ -505,6 +502,14 @@ class DataClient:
                 reasons.append(f"{address}: {error}")
         raise Unreachable("; ".join(reasons))
 
+    def _identify_again(self, addresses: str, failed: _Channel) -> None:
+        """Give up a connection with its pinned certificates. A pinned address is not probed, so it would hide the PNode's other addresses,
+        or a new PNode at its place."""
+        if self._channels.get(addresses, failed) is failed:  # Otherwise another call has connected since.
+            for address in addresses.split(","):
+                self._opener.forget(address)
+        self._give_up(addresses, failed)
+
     @asynccontextmanager
     async def _connected(self, address: str) -> AsyncIterator[_Channel]:
         """Borrow the pooled connection to an address. Idle connections are closed, because their PNodes may be gone."""
@@ -532,12 +537,8 @@ class DataClient:
         try:
             yield used
         except Unreachable as error:
-            replaced = transport.is_other_certificate(error)
-            if replaced and self._channels.get(address) is used:  # Otherwise another call has pinned the new one.
-                for each in address.split(","):
-                    self._opener.forget(each)
-            if replaced or "," in address:  # Another of its addresses may work.
-                self._give_up(address, used)
+            if transport.is_other_certificate(error) or "," in address:
+                self._identify_again(address, used)
             raise
         finally:
             used.calls -= 1
