@@ -76,6 +76,8 @@ INT8_WITHDRAWN = "int8_withdrawn"
 """Kind of the event after which the PNode must no longer announce that it trains on int8 weights."""
 _COMPLETE_EVERY = 20
 """Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""
+_NOTICE_JITTER_S = 2.0
+"""Latency moves the end of a quarantine by less than this between two notices, which is no change of the PNode's status."""
 _FROM_ORCHESTRATORS = (
     m.Exchange
     | m.RecallStates
@@ -579,8 +581,10 @@ class PNodeMachine:
                 before = self._quarantine
                 # All orchestrators repeat it, with the time left.
                 if before is not None and before[0].reason == reason:
-                    ended = message.only_inference and seconds <= 0  # The next one has the same reason.
-                    self._quarantine = None if ended else (before[0], Instant(self._now + seconds))
+                    if message.only_inference and seconds <= 0:  # The next one has the same reason.
+                        self._quarantine = None
+                    elif seconds <= 0 or abs(self._now + seconds - before[1]) > _NOTICE_JITTER_S:
+                        self._quarantine = before[0], Instant(self._now + seconds)
                 elif seconds > 0:
                     self._quarantine = message, Instant(self._now + seconds)
                     advice = {"reason": reason, "seconds": round(seconds), "next": ADVICE}
