@@ -164,7 +164,7 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     assert len(list((one.home / "store" / "people" / "texts").iterdir())) == 2
 
 
-@pytest.mark.trial(long=True)
+@pytest.mark.trial
 @pytest.mark.timeout(400)
 def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(processes):
     club = Club(processes, "standby")

@@ -1,16 +1,26 @@
-"""A race in a community of honest PNodes that must not lead to an accusation. It is forced, because a seed would soon miss it."""
+"""Communities of honest PNodes accuse nobody. A race is forced, because a seed would soon miss it."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
 
+from dcnr.devtools.bench.trust import honest_session
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.network import Network
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.protocol.messages import Receipt
 from tests.sim.occasions import SECOND_US, calm, fault
+
+
+def test_the_sessions_of_the_benchmark_are_audited_and_accuse_nobody() -> None:
+    for seed in range(10):
+        recomputed, violation = honest_session(seed)
+        assert violation == ""
+        if recomputed:
+            break
+    assert recomputed, "no session was audited"
 
 
 def test_receipts_that_arrive_after_a_move_count(monkeypatch, results) -> None:

@@ -59,7 +59,7 @@ def pipeline(pnodes, **changes):
     return change
 
 
-def test_auditors_that_reach_nobody_cost_no_pnode_its_credit_or_its_record(monkeypatch, works, events):
+def test_a_single_auditor_that_cannot_connect_costs_no_pnode_its_credit_or_its_record(monkeypatch, works, events):
     targets = cut(monkeypatch, lambda process, target, effect: isinstance(effect, FetchRetained))
     stats = finished(pipeline(2, trusted=1))
     assert targets
