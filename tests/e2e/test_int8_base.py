@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
+from dcnr.client.description import describe
 from dcnr.model.int8_memory import WORKER_BYTES
 from dcnr.planning.candidates import usable
 from dcnr.roles import kernel_process
@@ -152,6 +153,25 @@ def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_p
         until(lambda: not kernels.is_running())
         assert [pnode.process.poll() for pnode in pnodes] == [None, None]
         assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(150)
+def test_a_split_model_warns_until_a_pnode_of_the_same_size_joins_and_catches_the_liar(
+    processes: Processes, tmp_path: Path
+) -> None:
+    address, invite = found_community(processes, "--test")
+    trusted = json.loads(CliRunner().invoke(app, ["invite", "--trusted", "--json", "--network", address]).stdout)
+    liar = start_pnode(processes, "liar", invite, "--memory", ROOM, "--misbehave", "scaled")
+    start_pnode(processes, "host", invite, "--memory", ROOM)
+    with dcnr.connect(address) as client:
+        run = train(client, tmp_path)
+        warning = next(filter(lambda line: line and "nobody can audit" in line, map(describe, run)))
+        assert "which no other suitable PNode has free" in warning
+        start_pnode(processes, "idle", trusted["invite"], "--memory", ROOM)
+        until(lambda: [node.descriptor.peer for node in client.nodes() if node.distrust] == [liar.peer])
+        until(lambda: liar.peer not in {place.peer for place in run.info().placement})
+        Following(run).until_further_step()
 
 
 @pytest.mark.trial

@@ -107,7 +107,7 @@ def test_an_auditor_needs_the_memory_and_one_that_is_full_bars_nobody_else(monke
 
 def test_a_distrusted_pnode_audits_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     office = Office(monkeypatch, audited=node(), auditor=node())
-    office.effects.nodes.distrust(PeerId("auditor"))
+    office.effects.nodes.distrust(PeerId("auditor"), 60.0)
     office.find()
     assert office.found == [None]
 

@@ -85,6 +85,6 @@ def test_a_pnode_whose_results_differ_is_told_so() -> None:
     stage.run_until("orchestrator tells: step_done step=1")
     (nodes,) = stage.ask(m.ListNodes(), for_s=0.1)
     peer = nodes.nodes[0].descriptor.peer
-    stage.orchestrator.machine._effects.nodes.distrust(peer)
+    stage.orchestrator.machine._effects.nodes.distrust(peer, stage.limits.quarantine_first_s)
     (status,) = stage.ask(m.GetStatus(peer=peer), for_s=0.1)
     assert "its results differ from those of others" in status.idle

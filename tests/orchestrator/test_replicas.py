@@ -349,7 +349,7 @@ def test_a_distrusted_pnode_answers_nothing_and_clients_know_it() -> None:
     bench.follow()
     bench.report(first)
     assert (bench.serving(), bench.told[1].distrusted) == (["first"], ())
-    bench.effects.nodes.distrust(first)
+    bench.effects.nodes.distrust(first, bench.effects.limits.quarantine_first_s)
     bench.look()
     assert (bench.serving(), bench.told[1].distrusted) == (["second"], ("first",))
     bench.effects.nodes["second"].quarantine = "its results were wrong"

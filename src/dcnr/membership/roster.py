@@ -114,6 +114,8 @@ class Roster(dict[PeerId, Node]):
         """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes that could not reach each other, and until when others are preferred to one of the two."""
+        self.contradicted: dict[str, set[PeerId]] = {}
+        """The distrusted PNodes, by the session or response in which a trusted PNode has contradicted them."""
         self._distrusted: dict[PeerId, Instant] = {}
         self._limits = limits
         self._now = now
@@ -183,9 +185,9 @@ class Roster(dict[PeerId, Node]):
         lasts_s = min(limits.probation_first_s * 2.0 ** (len(recent) - 2), limits.probation_most_s)
         return self._now() - recent[-1] < lasts_s
 
-    def distrust(self, peer: PeerId, for_s: float | None = None) -> None:
-        """Exclude a PNode from inference, because a result of it contradicts a trusted PNode. By default for ``quarantine_first_s``."""
-        self._distrusted[peer] = Instant(self._now() + (self._limits.quarantine_first_s if for_s is None else for_s))
+    def distrust(self, peer: PeerId, for_s: float) -> None:
+        """Exclude a PNode from inference, because a result of it contradicts a trusted PNode."""
+        self._distrusted[peer] = Instant(self._now() + for_s)
 
     def distrusted_s(self, peer: PeerId) -> float:
         """For how much longer a PNode is excluded from inference."""

@@ -161,7 +161,7 @@ class OrchestratorMachine:
                 out=self._effects.out,
             )
         self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
-        self._auditors = Auditors(self._effects, self._draws, self._ledger)
+        self._auditors = Auditors(self._effects, self._draws, self._ledger, self._distrust)
         self._response_audits: ResponseAudits | None = None
         if self._admissions is not None:
             self._response_audits = ResponseAudits(

@@ -215,6 +215,8 @@ class PNodes:
         node = self.effects.nodes.usable(peer)
         if node is not None and not node.quarantine:
             self._tell_distrust(peer)
+            if not begins:
+                self._usable_again(peer)
         self.models.reconcile()
 
     def _usable_again(self, peer: PeerId) -> None:

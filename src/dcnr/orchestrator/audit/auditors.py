@@ -16,6 +16,7 @@ from dcnr.orchestrator.audit.evidence import EvidenceArchive
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
+from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
@@ -71,11 +72,14 @@ class _Search:
 class Auditors:
     """Chooses auditors and tracks their recomputations. Without a ``ledger`` (a network without identities), nothing is audited."""
 
-    def __init__(self, effects: Effects, draws: AuditDraws, ledger: StoredLedger | None) -> None:
+    def __init__(
+        self, effects: Effects, draws: AuditDraws, ledger: StoredLedger | None, distrust: Distrust | None = None
+    ) -> None:
         self.draws = draws
         self.archive = EvidenceArchive(effects)
         self._effects = effects
         self._stored = ledger
+        self._distrust = distrust
         self._running: dict[SessionId, Recomputation] = {}
         self._searches: list[_Search] = []
         """Audits that wait for a free auditor, the oldest first."""
@@ -85,12 +89,19 @@ class Auditors:
 
     def rate(self, peer: PeerId) -> float:
         """The probability with which each audit interval (a range of steps) of a PNode's work is recomputed by another PNode."""
+        if self._effects.nodes.distrusted_s(peer):
+            return 1.0
         return self._ledger.rate(peer, self.is_trusted(peer))
 
     def suspect(self, *peers: PeerId) -> None:
         """Has all work of these PNodes audited, until each has passed several audits."""
         for peer in peers:
             self._ledger.suspect(peer)
+
+    def distrust(self, peer: PeerId, session: SessionId) -> None:
+        """Stores and announces that a trusted PNode has contradicted this one in a session, and that no third one can decide."""
+        assert self._distrust is not None
+        self._effects.flows.start(self._distrust.begin(peer, session))
 
     def settle(self, works: Iterable[SettledWork]) -> None:
         """Records finished work of PNodes in the community's ledger, each with its audit result (which may be ``unaudited``)."""
@@ -216,8 +227,8 @@ class Auditors:
 
     def _order(self, query: AuditorQuery, peer: PeerId) -> tuple[bool, bool, float]:
         """Sort key for choosing an auditor: trusted first if required, then idle ones, then by a lottery that nobody can influence."""
-        distrusted = query.trusted and not self.is_trusted(peer)
-        return distrusted, bool(self._effects.nodes[peer].reserved), query.draw.share(peer, "auditor")
+        untrusted = query.trusted and not self.is_trusted(peer)
+        return untrusted, bool(self._effects.nodes[peer].reserved), query.draw.share(peer, "auditor")
 
     def hands_over_slowly(self, peer: PeerId) -> bool:
         """Whether several auditors recently timed out fetching a PNode's inputs, by which it could exhaust them and dodge audits."""

@@ -28,7 +28,7 @@ GONE_MOST = 2
 
 
 class AuditFindings:
-    """Acts on the results of one session's audits, and remembers which PNodes the session distrusts."""
+    """Acts on the results of one session's audits, and remembers which PNodes the session avoids."""
 
     def __init__(self, context: AuditContext) -> None:
         self._context = context
@@ -177,11 +177,12 @@ class AuditFindings:
 
     def undecided(self, audit: Audit, step: int) -> WrongResult | None:
         """Returns the rollback, if any, that repeats steps whose audit had no result. Either a trusted auditor contradicts an untrusted
-        host from ``step`` on: then the host is excluded, but not accused. Or the states before the steps were lost: then the session rolls
+        host from ``step`` on: then the host is distrusted, but not accused. Or the states before the steps were lost: then the session rolls
         back to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
         if not is_trusted(peer) and (by := contradicts(audit.claims, audit.outcomes, is_trusted)):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
+            self._auditors.distrust(peer, self._context.id)
             return replace(self.proven(interval, peer, step, reason), peer=PeerId(""))
         without = [outcome.auditor for outcome in audit.outcomes if outcome.gone]
         if audit.obstacle != GONE or self._gone >= GONE_MOST or not self._auditors.may_blame(peer, without):

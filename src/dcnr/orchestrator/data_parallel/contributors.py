@@ -92,7 +92,7 @@ def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     offered = offer_for(session.network, node.capabilities)
     if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
-    if peer in session.excluded:
+    if peer in session.avoided:
         return EXCLUDED
     if lacks_torch(session.network, node.capabilities):
         return NO_TORCH

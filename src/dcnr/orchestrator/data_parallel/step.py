@@ -367,7 +367,7 @@ class DataParallelStep:
     def handle(self, peer: PeerId, message: m.Contribution) -> None:
         """Record a contributor's report of its computed microbatches and its sums."""
         contributor, assignment, effects = self._contributors[peer], self._assignment, self._session.effects
-        if self._ended or peer in self._left_out or peer in self._session.excluded:
+        if self._ended or peer in self._left_out or peer in self._session.avoided:
             return
         report = self._own(message.steps)
         computed = () if report is None else report.computed

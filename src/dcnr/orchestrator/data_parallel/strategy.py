@@ -281,7 +281,7 @@ class DataParallel(Strategy):
         session = self._session
         for peer in list(self._contributors):
             node = session.effects.nodes.get(peer)
-            excluded = peer in session.excluded or (node is not None and node.quarantine)
+            excluded = peer in session.avoided or (node is not None and node.quarantine)
             if excluded and peer not in session.state.updaters:
                 del self._contributors[peer]
                 self._reassign(peer)

@@ -117,28 +117,28 @@ class ResponseAudits:
 
     async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
         is_trusted, results = self._auditors.is_trusted, list[_Resampled]()
-        asked, doubted = [response.peer], ""
+        asked, distrust_key = [response.peer], ""
         while not (result := _verdict(response, results, is_trusted)):
-            auditor = await self._find_auditor(response, served, asked, disputed=bool(doubted))
+            auditor = await self._find_auditor(response, served, asked, disputed=bool(distrust_key))
             if auditor is None:
                 break
             asked.append(auditor)
             if (computed := self._check_reply(response, auditor, await self._resample(auditor, signed.body))) is None:
                 continue
             results.append(computed)
-            if not doubted and first_wrong(response, computed.receipt) >= 0:
+            if not distrust_key and first_wrong(response, computed.receipt) >= 0:
                 # The PNode gets no requests until this is decided.
-                doubted = await self._distrust.begin(response.peer, response.id)
+                distrust_key = await self._distrust.begin(response.peer, response.id)
         self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
-        if doubted and result != PASSED and self.defer is not None:
+        if distrust_key and result != PASSED and self.defer is not None:
             self.defer(response, (signed, *(each.signed for each in results)), served.weights)
         if result == FAILED and self.defer is None:
             evidence = self._accuse(response, signed, _differing(response, results), served.weights)
-        elif result == PASSED and doubted:
-            await self._distrust.clear(doubted)
+        elif result == PASSED and distrust_key:
+            await self._distrust.clear(distrust_key)
             self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
-        elif doubted and not result:
+        elif distrust_key and not result:
             self._auditors.suspect(response.peer)
             reason = "a trusted PNode has drawn other tokens, and nobody else could decide, so nobody was accused"
         elif not result:

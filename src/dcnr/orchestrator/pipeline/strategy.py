@@ -163,7 +163,7 @@ class PipelineParallel(Strategy):
         return peer in self._session.hosting.replaced
 
     def why_unused(self, peer: PeerId, node: Node) -> str:
-        if peer in self._session.excluded:
+        if peer in self._session.avoided:
             return EXCLUDED
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
         if offer_for(self._session.network, node.capabilities).numeric_class not in classes:

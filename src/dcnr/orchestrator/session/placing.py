@@ -129,7 +129,7 @@ class Placing:
                             self._planner.ledger,
                             session.id,
                             self._refused,
-                            session.excluded,
+                            session.avoided,
                         )
                     )
                     return None
@@ -181,7 +181,7 @@ class Placing:
             free_bytes,
             last_resort=last_resort,
             together=together,
-            without=session.excluded,
+            without=session.avoided,
         )
         prefer = max(sorted(set(classes)), key=classes.count, default="")
         problem = replace(problem, prefer_class=prefer, current=session.state.spots())

@@ -103,6 +103,11 @@ class Session(ABC):
         return self.data_parallel if placement.data_parallel else self.pipeline
 
     @property
+    def avoided(self) -> set[PeerId]:
+        """The PNodes that get no work of the session: ``excluded``, and those that any of its owners has distrusted."""
+        return self.excluded.union(self.effects.nodes.contradicted.get(self.id, ()))
+
+    @property
     def strategy(self) -> Strategy:
         """The strategy of the newest placement in the log."""
         return self.strategy_of(self.log.state)

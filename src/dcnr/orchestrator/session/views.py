@@ -31,6 +31,9 @@ class SessionView(Protocol):
     excluded: set[PeerId]
 
     @property
+    def avoided(self) -> set[PeerId]: ...
+
+    @property
     def state(self) -> SessionState: ...
 
     @property

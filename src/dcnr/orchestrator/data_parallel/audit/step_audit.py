@@ -349,6 +349,8 @@ class StepAudit:
             return
         self._emit(claimed, UNAUDITED, auditors, "a trusted PNode got another result, and no other one could decide")
         if trust.is_untrusted(peer):
+            if not excused:
+                trust.auditors.distrust(peer, self._session.id)
             trust.contradicted(peer, claimed.step, by)
             return
         trust.auditors.suspect(peer, by)
