@@ -22,7 +22,6 @@ from dcnr.dataservice.rows import PAGE_BYTES
 from dcnr.dataservice.service import DataService
 from dcnr.errors import (
     CorruptObject,
-    DCNRError,
     InvalidData,
     NotFound,
     Refused,
@@ -378,32 +377,29 @@ class TestDamage:
         key = f"sessions/s1/objects/{hashlib.sha256(data).hexdigest()}.safetensors"
         read, write = (tokens.mint(SECRET, f"objects/s1/{right}", 200.0) for right in ("read", "write"))
         deleting, both_have_read, mended = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        real_get, real_delete, reads = store.get, store.delete, 0
+        real_get, real_delete = store.get, store.delete
 
-        async def get_counted(key: str, start: int = 0, length: int | None = None) -> bytes:
-            nonlocal reads
+        async def get_late(key: str, start: int = 0, length: int | None = None) -> bytes:
             found = await real_get(key, start, length)
-            reads += not found  # The end of the object: both know now that it is damaged.
-            if reads == 2 and not found:
+            if deleting.is_set() and not found:  # The second upload has read all of the damaged object.
                 both_have_read.set()
+                await mended.wait()
             return found
 
         async def delete_late(key: str) -> None:
-            first = not deleting.is_set()
             deleting.set()
-            await (both_have_read if first else mended).wait()
+            await both_have_read.wait()
             await real_delete(key)
 
         await put(service, key, write, data)
         (store.root / key).write_bytes(data[:-1])
-        store.get, store.delete = get_counted, delete_late  # type: ignore[method-assign]
+        store.get, store.delete = get_late, delete_late  # type: ignore[method-assign]
         good = asyncio.create_task(put(service, key, write, data))
         await deleting.wait()
         bad = asyncio.create_task(put(service, key, write, b"x" * len(data)))
         await good
         mended.set()
-        with pytest.raises(DCNRError):
-            await bad
+        await bad  # The object is whole by now, so the upload's bytes are not read.
         assert await get(service, key, read) == data
 
     @pytest.mark.parametrize("size", [0, 1, 9, 10, 11, 20, 95])
