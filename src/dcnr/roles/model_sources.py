@@ -145,5 +145,5 @@ def _not_found(text: str) -> UsageError | UnknownName:
     return UnknownName(
         f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: give the name with its tag as `ollama list` "
         f"shows it, run `ollama pull {text}`, or set "
-        "the variable OLLAMA_MODELS to the folder of its models"
+        "the variable OLLAMA_MODELS to the folder of its models. Give any other GGUF model by its file or its repository"
     )
