@@ -53,7 +53,7 @@ def test_wrong_results_are_found_certainly_if_all_steps_were_computed_again() ->
 def test_steps_that_are_not_settled_count_as_not_audited() -> None:
     assert shown(tally("a", 1, 1), step=120, settled_steps=10) == {
         "audits": "8.3% of the work of 120 steps (10 audited of 10 settled steps, counted for each PNode)",
-        "not settled": "110 of 120 steps, whose audits are not over or were cancelled",
+        "not settled": "110 of 120 steps, whose audits are not over, were cancelled, or were not recorded before an orchestrator ended",
         "wrong results are found": "so far only in the settled steps, all of which other PNodes have computed, too",
     }
 

@@ -172,6 +172,10 @@ def test_a_split_model_warns_until_a_pnode_of_the_same_size_joins_and_catches_th
         until(lambda: [node.descriptor.peer for node in client.nodes() if node.distrust] == [liar.peer])
         until(lambda: liar.peer not in {place.peer for place in run.info().placement})
         Following(run).until_further_step()
+        assert run.info().distrusted == (liar.peer,)
+        assert (
+            ": distrusted, because" in CliRunner().invoke(app, ["session", "show", run.id, "--network", address]).output
+        )
 
 
 @pytest.mark.trial

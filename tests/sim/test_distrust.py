@@ -21,3 +21,4 @@ def test_the_session_does_not_use_the_liar_again_after_a_restart(events, strateg
     _, after_restart = (number for number, (kind, _) in enumerate(events) if kind == "distrusted")
     liar = events[after_restart][1]["peer"]
     assert not [data for kind, data in events[after_restart:] if kind == "audited" and data["peer"] == liar]
+    assert {data["peer"] for kind, data in events if kind == "audit_undecided"} == {liar}

@@ -112,6 +112,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
                 **session_facts(info),
                 "audits": audit_facts(info),
                 "faults": [asdict(fault) for fault in info.faults],
+                "distrusted": list(info.distrusted),
                 "recipe": recipe,
                 "base_precision": recorded.base_precision or None,
                 "init_from": None if init is None else {"session": init[0], "step": init[1], "manifest": init[2]},
@@ -141,10 +142,12 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
             if value not in ("", None) and (Verbose.on or name not in DETAILS)
         }
     )
-    if info.faults:
+    if info.faults or info.distrusted:
         say("PNodes that have failed; the session continued without them")
     for fault in info.faults:
         say(printable(f"  {names.of(fault.peer[:12])}: {names.in_text(fault.reason)}"))
+    for peer in info.distrusted:
+        say(printable(f"  {names.of(peer[:12])}: distrusted, because a trusted PNode got another result"))
     if source := Record.from_bytes(files.record).init:
         say(f"started with the weights of {shown_source(source, info.init_release)}")
     say("recipe")

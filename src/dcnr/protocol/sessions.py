@@ -87,6 +87,8 @@ class SessionInfo(Message):
     """The name of the release with whose weights the session began; '' = none."""
     settled_steps: int = 0
     """Number of the session's steps whose audits are over. 0 with ``audits`` = the orchestrator may be too old to send it."""
+    distrusted: tuple[PeerId, ...] = ()
+    """The PNodes that are distrusted at present, because a trusted one has contradicted them in this session."""
 
     @property
     def shown_model(self) -> str:

@@ -83,7 +83,7 @@ def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> d
         words = {"audits": f"{_percent(share)} of the work of {steps:,} step{'s' * (steps != 1)} ({counts})"}
         if settled < steps:
             words["not settled"] = (
-                f"{steps - settled:,} of {steps:,} steps, whose audits are not over or were cancelled"
+                f"{steps - settled:,} of {steps:,} steps, whose audits are not over, were cancelled, or were not recorded before an orchestrator ended"
             )
     trusted = {node.descriptor.peer for node in nodes if node.operator and not node.untrusted}
     if by_trusted := sum(tally["steps"] for peer, tally in audits["pnodes"].items() if peer in trusted):

@@ -143,6 +143,7 @@ class Clients:
             settled_steps=0 if self._ledger is None else self._ledger.settled_steps(owner.id, state, accrued),
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),
+            distrusted=tuple(sorted(owner.effects.nodes.contradicted.get(owner.id, ()))),
             learning_rate=owner.recipe.newest_rate,
             model_name=self.releases.model_of_session(owner.record),
             init_release=self.releases.init_name(owner.record),

@@ -1310,7 +1310,7 @@ class SegmentTime(_message.Message):
     def __init__(self, segment: _Optional[int] = ..., peer: _Optional[str] = ..., forward_s: _Optional[float] = ..., backward_s: _Optional[float] = ..., microbatches: _Optional[int] = ...) -> None: ...
 
 class SessionInfo(_message.Message):
-    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps")
+    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps", "distrusted")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     NETWORK_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -1338,6 +1338,7 @@ class SessionInfo(_message.Message):
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     INIT_RELEASE_FIELD_NUMBER: _ClassVar[int]
     SETTLED_STEPS_FIELD_NUMBER: _ClassVar[int]
+    DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
     session: str
     network: str
     network_name: str
@@ -1365,7 +1366,8 @@ class SessionInfo(_message.Message):
     model_name: str
     init_release: str
     settled_steps: int
-    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ...) -> None: ...
+    distrusted: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ..., distrusted: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SessionList(_message.Message):
     __slots__ = ("sessions",)
