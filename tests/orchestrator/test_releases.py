@@ -485,3 +485,18 @@ def test_a_checkpoint_that_is_released_again_while_its_release_is_deleted_has_it
     assert Release.from_bytes(promote(stage, stage.session, 6, "tuned").releases[0].description) == tuned
     stage.run_for(SOON.request_timeout_s + SOON.token_ttl_s + 3.0)
     assert training_key(tuned.id) in stage.world.store.objects
+
+
+def test_deletions_that_new_releases_keep_postponing_leave_no_flow_each() -> None:
+    stage = Stage(pnodes=1, recipe=RECIPE, client_at_s=200.0, limits=replace(SOON, token_ttl_s=30.0))
+    stage.run_for(1.0)
+    flows = []
+    for step in range(6):
+        release = upload(stage, f"v{step}", step)
+        create(stage, release)
+        assert stage.ask(m.DeleteRelease(release=release.id)) == [m.ReleaseDeleted(release=release.id)]
+        stage.run_for(SOON.request_timeout_s + 1.0)
+        flows.append(len(stage.orchestrator.machine.flows))
+    assert min(flows[3:]) <= max(flows[:2])
+    stage.run_for(stage.limits.token_ttl_s)
+    assert not [key for key in stage.world.store.objects if key.startswith(WEIGHTS)]

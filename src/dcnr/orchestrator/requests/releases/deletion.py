@@ -26,6 +26,9 @@ class ReleaseDeletion:
         self._is_served = is_served
         self._busy_until = effects.awake
         """Time until which no weights are deleted, because a release that is being created may share some that are already stored."""
+        self._is_removing = False
+        """Whether a flow removes objects. There is only one, because new releases may postpone it for a long time."""
+        self._may_have_unneeded = False
 
     def postpone(self) -> None:
         """Postpones the deletion of weights until the next object of a release can have arrived: each is uploaded with its own token."""
@@ -68,6 +71,18 @@ class ReleaseDeletion:
         """Deletes the objects that only deleted releases refer to, including any that an exited orchestrator has left behind."""
         # Somebody may be about to create a session that begins with them.
         await self._effects.pause(self._effects.limits.request_timeout_s)
+        self._may_have_unneeded = True
+        if self._is_removing:
+            return
+        self._is_removing = True
+        try:
+            while self._may_have_unneeded:
+                self._may_have_unneeded = False
+                await self._remove_unneeded()
+        finally:
+            self._is_removing = False
+
+    async def _remove_unneeded(self) -> None:
         while unneeded := await self._unneeded():
             if self._effects.reached(self._busy_until):
                 self._effects.out.append(StoreDelete(keys=unneeded))
