@@ -146,7 +146,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         say("PNodes that have failed; the session continued without them")
     for fault in info.faults:
         say(printable(f"  {names.of(fault.peer[:12])}: {names.in_text(fault.reason)}"))
-    for peer in info.distrusted:
+    for peer in sorted(set(info.distrusted) - {fault.peer for fault in info.faults}):
         say(printable(f"  {names.of(peer[:12])}: distrusted, because a trusted PNode got another result"))
     if source := Record.from_bytes(files.record).init:
         say(f"started with the weights of {shown_source(source, info.init_release)}")

@@ -186,11 +186,11 @@ class Roster(dict[PeerId, Node]):
         return self._now() - recent[-1] < lasts_s
 
     def distrust(self, peer: PeerId, for_s: float) -> None:
-        """Exclude a PNode from inference, because a result of it contradicts a trusted PNode."""
+        """Exclude a PNode from inference and audit all of its training, because a result of it contradicts a trusted PNode."""
         self._distrusted[peer] = Instant(self._now() + for_s)
 
     def distrusted_s(self, peer: PeerId) -> float:
-        """For how much longer a PNode is excluded from inference."""
+        """For how much longer a PNode is distrusted."""
         return max(0.0, self._distrusted.get(peer, self._now()) - self._now())
 
     def trust_again(self, peer: PeerId) -> None:

@@ -145,6 +145,7 @@ class OrchestratorMachine:
         self._distrust = Distrust(self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins))
         if self._ledger is not None:
             self._ledger.on_read = self._distrust.ledger_read
+            self._distrust.on_expired = lambda peer: self._pnodes.contradiction_expired(peer)
         self._models = ServedModels(self._effects, None if self._ledger is None else self._distrust)
         self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
         self._gossip: Gossip | None = None

@@ -219,6 +219,12 @@ class PNodes:
                 self._usable_again(peer)
         self.models.reconcile()
 
+    def contradiction_expired(self, peer: PeerId) -> None:
+        """Offers a PNode that stays distrusted to the sessions, one of which no longer avoids it."""
+        node = self.effects.nodes.usable(peer)
+        if node is not None and not node.quarantine:
+            self._usable_again(peer)
+
     def _usable_again(self, peer: PeerId) -> None:
         self.sessions.place_if_waiting()
         for owner in self.sessions.oldest_first():

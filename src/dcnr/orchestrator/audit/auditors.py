@@ -103,6 +103,11 @@ class Auditors:
         assert self._distrust is not None
         self._effects.flows.start(self._distrust.begin(peer, session))
 
+    async def wait_for_distrust(self) -> None:
+        """Returns when it is known which PNodes were distrusted before this orchestrator started."""
+        if self._stored is not None and self._distrust is not None:
+            await self._distrust.wait_until_read()
+
     def settle(self, works: Iterable[SettledWork]) -> None:
         """Records finished work of PNodes in the community's ledger, each with its audit result (which may be ``unaudited``)."""
         self._ledger.settle(works)

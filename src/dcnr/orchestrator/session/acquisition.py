@@ -20,6 +20,8 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
         return
     if session.done_step() < session.state.furthest().step:
         await session.effects.flows.run(session.history.load())
+    if session.state.since:
+        await session.audits.wait_for_distrust()
     if session.state.since in ("", *RESUMING):
         placing.next_kind = Kind.PLACE
         placing.place()
@@ -28,6 +30,9 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
     newest = session.state.newest()
     await session.effects.flows.run(session.commits.load_base())
     session.peer_snapshots.recall()
+    if session.state.since != CORRECTING and (contradicted := session.avoided.intersection(session.hosts())):
+        session.audits.undo_contradicted(min(contradicted))
+        return
     # Hosts delete states that a checkpoint contains, so the session cannot continue from a damaged checkpoint.
     sound = session.state.newest() == newest and session.commits.has_losses(session.state.base.step)
     if not sound or session.state.since == CORRECTING or not await _adopt(session, placing, failures, reports):

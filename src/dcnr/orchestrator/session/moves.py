@@ -13,6 +13,7 @@ from typing import Protocol
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
+from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.session.placing import Placing
@@ -25,6 +26,9 @@ class MovableSession(TrainingView, Protocol):
 
     @property
     def strategy(self) -> Strategy: ...
+
+    @property
+    def audits(self) -> Audits: ...
 
 
 class Moves:
@@ -127,6 +131,9 @@ class Moves:
         if complete() and base.step < session.done_step():
             # The session has continued, while the store took its time with the manifest. The next state is moved instead.
             session.strategy.advance()
+        elif complete() and session.audits.rollback_pending and not self._placing.leaving():
+            # A new owner only knows that it must roll back as long as the contradicted PNode is a host.
+            self._stay("the session is about to roll back")
         elif complete():
             self._placing.move(answer, base)
 

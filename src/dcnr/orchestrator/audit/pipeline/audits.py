@@ -41,6 +41,7 @@ class Audits:
         self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
+        self.wait_for_distrust = self._auditors.wait_for_distrust
         peer_snapshots = context.peer_snapshots
         peer_snapshots.on_kept, peer_snapshots.needed = intervals.kept, intervals.states_of
         peer_snapshots.urgent = intervals.is_full
@@ -58,6 +59,11 @@ class Audits:
         """Whether audits of some of the session's steps are still queued or running."""
         return bool(self._intervals.unsettled())
 
+    @property
+    def rollback_pending(self) -> bool:
+        """Whether a wrong result was found, whose rollback waits for the audits of the other hosts."""
+        return any(interval.wrong is not None for interval in self._intervals.unsettled())
+
     def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
         """Restarts auditing for a placement that starts from ``start``. After a takeover, it is unknown what the previous owner has
         audited: ``taken_over`` are then the saved states from which steps can be recomputed."""
@@ -69,6 +75,16 @@ class Audits:
         if taken_over:
             for spot in self._log.state.placement.values():
                 self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
+
+    def undo_contradicted(self, host: PeerId) -> None:
+        """Rolls back the work of a host that the previous owner has distrusted, but not replaced. Only that owner knew the first wrong step,
+        so the session returns to its oldest checkpoint."""
+        state = self._log.state
+        oldest = RestorePoint(step=min((commit.step for commit in state.commits), default=0), states={})
+        reason = f"a trusted PNode got another result than PNode {host[:12]}, at this step or another one"
+        self._session.roll_back(
+            WrongResult(instance=state.instance, step=oldest.step + 1, base=oldest, reason=reason, unproven=1)
+        )
 
     def warnings(self) -> list[dict[str, str]]:
         """The data of an event for each untrusted host that nobody can audit at present."""

@@ -349,7 +349,7 @@ class StepAudit:
             return
         self._emit(claimed, UNAUDITED, auditors, "a trusted PNode got another result, and no other one could decide")
         if trust.is_untrusted(peer):
-            reason = "a trusted PNode got another sum, and no other one can decide, so the session continues without it"
+            reason = "a trusted PNode got another sum, so the session continues without it"
             warning = {"peer": peer, "auditors": list(auditors), "reason": reason}
             self._session.effects.emit("audit_undecided", self._session.id, warning)
             if not excused:
