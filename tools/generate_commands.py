@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from dcnr.cli.help import list_all_commands
 from dcnr.cli.main import parser
 
 PAGE = Path(__file__).resolve().parent.parent / "docs/reference/commands.md"
@@ -41,6 +42,7 @@ class Help:
             if not child.hidden
         }
         self.sections: list[tuple[str, list[Row]]] = []
+        list_all_commands(self.context)
         command.format_options(self.context, self)
 
     @contextmanager

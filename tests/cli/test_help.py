@@ -13,11 +13,14 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.layers import Command
-from dcnr.cli.main import COMMANDS, app, parser
+from dcnr.cli.main import COMMANDS, DAILY, app, parser
+
+TEXT_WIDTH = 78
+"""The width of the help on a terminal of 80 columns."""
 
 
 def help_of(*path: str) -> str:
-    result = CliRunner().invoke(app, [*path, "--help"], terminal_width=78)  # The text width on 80 columns.
+    result = CliRunner().invoke(app, [*path, "--help" if path else "--help-all"], terminal_width=TEXT_WIDTH)
     assert result.exit_code == 0
     return result.stdout
 
@@ -40,8 +43,23 @@ def test_every_command_is_under_a_heading_and_the_daily_ones_come_first() -> Non
     listed = [name for heading in COMMANDS for name in shown[heading]]
     assert listed == [name for names in COMMANDS.values() for name in names]
     assert set(listed) == {path[0] for path, _ in visible(parser()) if path}
-    assert listed[0] == "demo"
+    assert listed[0] == "chat"
     assert listed.index("data") < listed.index("orchestrator") < listed.index("simulate")
+
+
+@pytest.mark.parametrize("arguments", [[], ["-h"], ["--help"]])
+def test_the_help_fits_one_screen_and_lists_the_daily_commands(arguments: list[str]) -> None:
+    help_of()  # The parser is cached, and must not remember --help-all.
+    text = CliRunner().invoke(app, arguments, terminal_width=TEXT_WIDTH).output
+    assert len(text.splitlines()) <= 40
+    assert max(map(len, text.splitlines())) <= 80
+    names = {line.split()[0] for lines in sections(text).values() for line in lines}
+    assert {name for name in names if not name.startswith("-")} == DAILY
+    assert "--help-all" in names
+
+
+def test_a_command_that_the_help_omits_is_suggested_for_a_typo() -> None:
+    assert "Did you mean 'orchestrator'" in CliRunner().invoke(app, ["orchestrater"]).stderr
 
 
 def test_pnode_is_defined_in_one_line() -> None:
@@ -108,6 +126,7 @@ def bash_completion(environment: dict[str, str]) -> str:
         ("up --http --pnode", ["--pnodes", "--pnode-ports"]),
         ("session show --j", ["--json"]),
         ("--version stat", ["status"]),
+        ("--help-all orch", ["orchestrator"]),
         ("completion z", ["zsh"]),
         ("train --optimizer ad", ["adamw", "adam"]),
         ("train --schedule co", ["cosine", "constant"]),

@@ -33,7 +33,7 @@ def no_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_help_loads_only_what_it_shows() -> None:
     heavy = {"grpc", "torch", "numpy", "asyncio", "tokenizers", "dcnr.protocol.messages", "dcnr.session.record"}
     script = (
-        "import sys; from dcnr.cli.main import app; app(['--help'], standalone_mode=False); "
+        "import sys; from dcnr.cli.main import app; app(['--help-all'], standalone_mode=False); "
         f"sys.exit(', '.join({heavy} & set(sys.modules)) or 0)"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)

@@ -120,7 +120,7 @@ def options(root: Command) -> Iterator[Option]:
         path, node = stack.pop()
         for parameter in node.params:
             flags = [flag for flag in parameter.opts if flag.startswith("--")]
-            if not flags or parameter.name in ("help", "version"):
+            if not flags or parameter.name in ("help", "help_all", "version"):
                 continue
             given = parameter.envvar
             keys = tuple(map(_key, flags))

@@ -51,7 +51,7 @@ from dcnr.cli import (
     vote,
 )
 from dcnr.cli.doctor import doctor
-from dcnr.cli.help import use_headings
+from dcnr.cli.help import list_all_commands, use_headings
 from dcnr.cli.layers import Command
 from dcnr.cli.service import commands as service
 from dcnr.cli.service import down
@@ -64,17 +64,17 @@ from dcnr.platform import files, processes
 _RESTARTING = frozenset({"join", "pnode"})
 """The commands whose process may replace itself, as after a hang."""
 COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
-    "Get started": {"demo": demo.demo, "up": up.up, "join": join.join},
-    "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
     "Run inference": {
         "chat": chat.chat,
-        "documents": documents.app,
         "serve": serve.serve,
+        "documents": documents.app,
         "generate": generate.generate,
         "eval": evaluate.evaluate,
         "forward": forward.forward,
         "gateway": gateway.gateway,
     },
+    "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
+    "Pool machines": {"demo": demo.demo, "up": up.up, "invite": invite.app, "join": join.join},
     "Monitor and diagnose": {
         "status": status.status,
         "nodes": nodes.app,
@@ -97,7 +97,6 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "people": people.app,
         "examples": examples.app,
         "vote": vote.app,
-        "invite": invite.app,
         "identity": identity.app,
         "charter": charter.app,
         "trust": trust.app,
@@ -105,7 +104,26 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Configure": {"config": config.app, "completion": completion.completion},
     "Developer tools": {"bench": bench.bench, "simulate": simulate.simulate, "chaos": chaos.chaos},
 }
-"""All commands by heading, in the order of ``dcnr --help``: the daily ones first."""
+"""All commands by heading, in the order of ``dcnr --help-all``."""
+DAILY = frozenset(
+    {
+        "chat",
+        "serve",
+        "documents",
+        "train",
+        "session",
+        "model",
+        "data",
+        "demo",
+        "up",
+        "invite",
+        "join",
+        "status",
+        "nodes",
+        "doctor",
+    }
+)
+"""The commands that ``dcnr --help`` lists. It has to fit a screen of 40 lines."""
 
 
 class _OrderedRoot(layers.Root):
@@ -114,7 +132,7 @@ class _OrderedRoot(layers.Root):
     def __init__(self, *, commands: dict[str, Command], **settings: Any) -> None:
         ordered = {name: commands[name] for names in COMMANDS.values() for name in names}
         super().__init__(commands=ordered | commands, **settings)
-        use_headings(self)
+        use_headings(self, omitted=ordered.keys() - DAILY)
 
 
 app = typer.Typer(
@@ -124,7 +142,7 @@ app = typer.Typer(
     "A PNode is the program that offers one machine's compute to a network.\n"
     "A VNode is one node of a model's graph, such as a layer. PNodes host VNodes.\n"
     "A session is one training run. An orchestrator assigns its VNodes to PNodes.",
-    epilog="Every option can also be set by a variable: DCNR_TRAIN_LR=1e-3 sets --lr of `dcnr train`.",
+    epilog="Variables can set every option: DCNR_TRAIN_LR=1e-3 is `train --lr 1e-3`.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -137,6 +155,13 @@ def _version(context: typer.Context, requested: bool) -> None:
         from importlib.metadata import version
 
         typer.echo(f"dcnr {version('dcnr')}")
+        raise typer.Exit
+
+
+def _help_all(context: typer.Context, requested: bool) -> None:
+    if requested and not context.resilient_parsing:
+        list_all_commands(context)
+        typer.echo(context.get_help())
         raise typer.Exit
 
 
@@ -160,6 +185,16 @@ def top(
         # Build scripts often use a variable DCNR_VERSION for another purpose.
         typer.Option(
             "--version", callback=_version, is_eager=True, allow_from_autoenv=False, help="Print the version."
+        ),
+    ] = False,
+    help_all: Annotated[
+        bool,
+        typer.Option(
+            "--help-all",
+            callback=_help_all,
+            is_eager=True,
+            allow_from_autoenv=False,
+            help="List all commands, also for volunteers and communities.",
         ),
     ] = False,
 ) -> None:
