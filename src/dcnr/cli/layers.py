@@ -329,3 +329,11 @@ def of_root(context: Any, name: str) -> Any:
     if given is None or context.get_parameter_source(name).name != "DEFAULT":
         return context.params[name]
     return parameter.process_value(context, given)
+
+
+def precedence(context: Any, name: str) -> int:
+    """Ranks the layer that has set the option ``name`` of a top-level command: a higher one overrides, and 0 is the default."""
+    source = context.get_parameter_source(name).name
+    if source == "DEFAULT_MAP" and (context.info_name, name) in context.obj.taken:
+        source = "OWN_TABLE"
+    return ("DEFAULT", "DEFAULT_MAP", "OWN_TABLE", "ENVIRONMENT", "COMMANDLINE").index(source)

@@ -19,6 +19,7 @@ from dcnr.cli.gateway import (
     open_keys,
 )
 from dcnr.cli.hub import from_source, with_hub
+from dcnr.cli.layers import precedence
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 
 def serve(
+    context: typer.Context,
     name: Annotated[
         str,
         typer.Argument(
@@ -39,6 +41,9 @@ def serve(
             "for `dcnr model import-gguf`. Default: as for `dcnr chat`.",
         ),
     ] = "",
+    listen: Annotated[
+        str | None, typer.Option(metavar="ADDR", help="HOST:PORT or PORT, in place of --host and --port.")
+    ] = None,
     host: Annotated[
         str,
         typer.Option(
@@ -55,6 +60,10 @@ def serve(
 
     The model stays loaded until Ctrl-C. For HTTPS and browsers of other origins, use `dcnr gateway`.
     """
+    port_option = "--port"
+    if listen is not None and _listen_applies(context):
+        host, _, digits = parse_listen(listen).rpartition(":")
+        port, port_option = int(digits), "port in --listen"
     listen = parse_listen(f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}")
     check_precision(serve_precision)
     exposure, state = Exposure.of(listen, "", None, None), state_folder()
@@ -73,7 +82,7 @@ def serve(
         with listening(listen):  # A port that is taken is reported before a download.
             pass
     except AddressInUse as error:
-        raise AddressInUse(f"{error}. Choose another --port") from error
+        raise AddressInUse(f"{error}. Choose another {port_option}") from error
     with running_network(network, "this model") as address:
         with connect(address) as net:
             target = (
@@ -95,6 +104,14 @@ def serve(
             warn=warn,
             ready=lambda at: say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)"),
         )
+
+
+def _listen_applies(context: typer.Context) -> bool:
+    """Whether ``--listen`` overrides ``--host`` and ``--port``. Raises :class:`UsageError` if one configuration layer has both forms."""
+    whole, parts = precedence(context, "listen"), max(precedence(context, "host"), precedence(context, "port"))
+    if whole == parts:
+        raise UsageError("give --listen HOST:PORT, or --host and --port, not both")
+    return whole > parts
 
 
 def _imported(net: Client, folder: Path, yes: bool) -> str:
