@@ -130,6 +130,7 @@ def bash_completion(environment: dict[str, str]) -> str:
         ("completion z", ["zsh"]),
         ("train --optimizer ad", ["adamw", "adam"]),
         ("train --schedule co", ["cosine", "constant"]),
+        ("train --parallel p", ["pipeline"]),
         ("train --precision f", ["float32", "float64"]),
         ("model template l", ["llama"]),
         ("train --data gp", []),  # Then bash completes file names.

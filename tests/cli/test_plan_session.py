@@ -117,7 +117,7 @@ def test_a_model_that_no_pnode_holds_is_planned_as_a_pipeline(hub: hub_server.Hu
     ("batch", "microbatches", "threads", "parts"),
     [
         (12, 2, [1] * 5, ["3 of 5 cores, and at least 3 of 5 PNodes, stay idle", "--microbatches 6 occupies all"]),
-        (4, 2, [8], ["--microbatches 4 occupies 4", "--batch-size 8 --microbatches 8", "--gradient-bits 0"]),
+        (4, 2, [8], ["--microbatches 4 occupies 4", "--batch-size 8 --microbatches 8", "--parallel pipeline"]),
     ],
 )
 def test_idle_cores_come_with_a_remedy(batch: int, microbatches: int, threads: list[int], parts: list[str]) -> None:

@@ -126,12 +126,37 @@ def test_an_option_of_a_later_version_says_so(option: str, value: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("command", "parallel", "option"),
+    [
+        ("train", "data", "--gradient-bits 0"),
+        ("train", "data", "--weight-gradients microbatch"),
+        ("train", "data", "--redundancy 2"),
+        ("plan", "data", "--redundancy 2"),
+        ("train", "pipeline", "--gradient-bits 16"),
+        ("train", "pipeline", "--exact mixed"),
+        ("train", "pipeline", "--delay 1"),
+    ],
+)
+def test_an_option_of_the_other_strategy_is_refused(command: str, parallel: str, option: str) -> None:
+    result = dcnr(command, "net", "--data", "d", "--steps", "1", "--parallel", parallel, *option.split())
+    assert result.exit_code == 2
+    assert result.stderr.startswith(f"error: {option} is for ")
+    assert f"contradicts --parallel {parallel}" in result.stderr
+
+
+def test_an_unknown_strategy_is_refused() -> None:
+    result = dcnr("train", "net", "--data", "d", "--lora", "--parallel", "tensor")
+    assert (result.exit_code, result.stderr) == (2, "error: --parallel must be data or pipeline, found 'tensor'\n")
+
+
+@pytest.mark.parametrize(
     "options",
     [
         ["--mode", "exact"],
         ["--exact", "best"],
         ["--delay", "0"],
         ["--delay", "1", "--gradient-bits", "8"],
+        ["--delay", "1", "--parallel", "data"],
         ["--replicas", "1"],
         ["--clip-scope", "network"],
         ["--clip-scope", "vnode"],

@@ -100,3 +100,20 @@ def test_what_the_user_chose_beats_the_defaults_of_lora() -> None:
 def test_with_an_int8_base_examples_share_a_microbatch_until_it_has_128_tokens(mean_tokens, rows) -> None:
     options = TrainOptions("model", "data", lora=LoRA(base_precision="int8"), batch_size=32)
     assert options.recipe(chats(1000, mean_tokens, round(mean_tokens))).rows == rows
+
+
+@pytest.mark.parametrize(
+    ("parallel", "others", "bits"),
+    [
+        ("data", {}, 8),
+        ("data", {"gradient_bits": 16}, 16),
+        ("data", {"exact": "mixed"}, 8),
+        ("data", {"lora": LoRA(), "delay": 1}, 8),
+        ("pipeline", {}, 0),
+        ("pipeline", {"gradient_bits": 0, "redundancy": 2}, 0),
+        ("pipeline", {"lora": LoRA(base_precision="int8")}, 0),
+    ],
+)
+def test_parallel_gives_the_recipe_of_its_gradient_bits(parallel: str, others: dict, bits: int) -> None:
+    expected = TrainOptions("model", "data", steps=9, **others | {"gradient_bits": bits}).recipe(chats(100))
+    assert TrainOptions("model", "data", steps=9, parallel=parallel, **others).recipe(chats(100)) == expected

@@ -211,7 +211,7 @@ def group_of(info: NodeInfo) -> str:
         return ""
     return (
         f"a group of {len(offered.member_bytes) + 1} machines, with {offered.threads + offered.member_threads} threads and "
-        f"{size(offered.memory_bytes + sum(offered.member_bytes))} for a session with --gradient-bits"
+        f"{size(offered.memory_bytes + sum(offered.member_bytes))} for a session with --parallel data"
     )
 
 

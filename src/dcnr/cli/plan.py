@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     "batch_size",
     "microbatches",
     "context",
+    "parallel",
     "gradient_bits",
     "weight_gradients",
     "exact",
@@ -93,7 +94,7 @@ def plan(
     """Predict a model's placement on PNodes and its step time.
 
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
-    --gradient-bits, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
+    --parallel data, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
     from dcnr.client.base_precision import check_orchestrator, with_base_precision
     from dcnr.membership.names import Names
@@ -117,7 +118,8 @@ def plan(
     )
     if chosen.steps is not None and chosen.epochs is not None:
         raise UsageError("give --steps N or --epochs N, not both")
-    replace(chosen, steps=1, epochs=None).recipe()  # Report mistakes in options before a missing network.
+    # Report mistakes in options before a missing network.
+    replace(chosen, steps=1, epochs=None, redundancy=redundancy).recipe()
     candidates = None if pnodes is None else read_pnodes(pnodes)
     names, status, infos = Names(), None, []
     with ExitStack() as opened:

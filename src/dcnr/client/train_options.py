@@ -12,7 +12,7 @@ from dcnr.client import defaults
 from dcnr.client.defaults import DataSize
 from dcnr.errors import UsageError
 from dcnr.model.lora import INT8, LoRA
-from dcnr.session.options import DATA, LENGTH, MODEL, derived, option, options_of
+from dcnr.session.options import DATA, LENGTH, MODEL, PARALLELISM, derived, option, options_of
 from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, RecipeOptions, Schedule
 
 if TYPE_CHECKING:
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from dcnr.session.columns import Wanted
 
 _INHERITED = options_of(RecipeOptions)
+DATA_PARALLEL, PIPELINE = "data", "pipeline"
+"""The values of the option ``parallel``."""
+_DATA_PARALLEL_GRADIENT_BITS = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,9 +47,16 @@ class TrainOptions(RecipeOptions):
     steps: int | None = option(None, LENGTH, "Number of optimizer updates.", min=1)
     epochs: int | None = option(None, LENGTH, "Passes over the data, in place of --steps.", min=1)
     name: str = option("", "", "A name for the session, usable as its id.")
+    parallel: str | None = option(
+        None,
+        PARALLELISM,
+        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --exact mixed or --gradient-bits.",
+        metavar="data|pipeline",
+        autocompletion=lambda: [DATA_PARALLEL, PIPELINE],
+    )
     batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
     microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
-    gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 with LoRA or --exact mixed, else 0")  # type: ignore[assignment]
+    gradient_bits: int | None = derived(_INHERITED["gradient_bits"], "8 if data-parallel")  # type: ignore[assignment]
     eval_every: int | None = derived(_INHERITED["eval_every"], "0; with LoRA up to five times")  # type: ignore[assignment]
     eval_batches: int | None = derived(_INHERITED["eval_batches"], "4; with LoRA 64 examples")  # type: ignore[assignment]
     tokenizer: str | None = option(
@@ -86,10 +96,8 @@ class TrainOptions(RecipeOptions):
         int8_base = self.lora is not None and self.lora.base_precision == INT8
         batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora, int8_base=int8_base)
         chosen.update(batch_size=batch, microbatches=microbatches)
-        if self.exact == MIXED:
-            chosen.setdefault("gradient_bits", MIXED_GRADIENT_BITS)
-        if lora and self.weight_gradients == "step":
-            chosen.setdefault("gradient_bits", 8)
+        self._check_parallel()
+        chosen.setdefault("gradient_bits", self._default_gradient_bits())
         recipe = Recipe(
             steps=1 if steps is None else steps,
             optimizer=self.optimizer or Optimizer(),
@@ -107,6 +115,43 @@ class TrainOptions(RecipeOptions):
                     f"warmup {warmup} is longer than the {recipe.steps} steps of epochs {epochs}", argument="warmup"
                 )
         return self._for_lora(recipe, data) if lora else recipe
+
+    def _check_parallel(self) -> None:
+        """Raises :class:`UsageError` if ``parallel`` is unknown, or if another option needs the other strategy."""
+        if self.parallel is None:
+            return
+        if self.parallel == DATA_PARALLEL:
+            other = PIPELINE
+            conflicts = {
+                "gradient_bits": self.gradient_bits == 0,
+                "weight_gradients": self.weight_gradients == "microbatch",
+                "redundancy": self.redundancy == 2,
+            }
+        elif self.parallel == PIPELINE:
+            other = DATA_PARALLEL
+            conflicts = {
+                "gradient_bits": bool(self.gradient_bits),
+                "exact": self.exact == MIXED,
+                "delay": self.delay == 1,
+            }
+        else:
+            raise UsageError(f"parallel must be data or pipeline, found {self.parallel!r}", argument="parallel")
+        for name, conflicting in conflicts.items():
+            if conflicting:
+                raise UsageError(
+                    f"{name} {getattr(self, name)} is for {other}-parallel training, and contradicts parallel {self.parallel}: "
+                    "leave out one of them",
+                    argument=name,
+                )
+
+    def _default_gradient_bits(self) -> int:
+        if self.parallel == PIPELINE:
+            return 0
+        if self.exact == MIXED:
+            return MIXED_GRADIENT_BITS
+        if self.parallel == DATA_PARALLEL or (self.lora is not None and self.weight_gradients == "step"):
+            return _DATA_PARALLEL_GRADIENT_BITS
+        return 0
 
     def _for_lora(self, recipe: Recipe, data: DataSize) -> Recipe:
         """Returns the recipe with LoRA's learning rate, warm-up and evaluation, where none was chosen."""

@@ -30,7 +30,7 @@ def simulate(
     trace: Annotated[bool, typer.Option("--trace", help="Print the complete trace of every seed.")] = False,
     only: Annotated[str, typer.Option(help="Run only this part of a seed, as printed for a failing seed.")] = "",
     contributors: Annotated[
-        bool, typer.Option("--contributors", help="Simulate data-parallel training, as with --gradient-bits.")
+        bool, typer.Option("--contributors", help="Simulate data-parallel training, as with --parallel data.")
     ] = False,
     lost_store: Annotated[
         bool, typer.Option("--lost-store", help="Lose the store at some moment, and continue from its mirror.")

@@ -205,20 +205,18 @@ class RecipeOptions:
         metavar="K",
     )
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
-    gradient_bits: int = option(
-        0, PARALLELISM, "8 or 16: data-parallel, with quantized gradients; 0: pipeline-parallel.", before=0
-    )
+    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
     = no quantization. Sums of integers do not depend on their order."""
     delay: int = option(
         0,
         PARALLELISM,
-        "1, with --gradient-bits: use weights that are one step old. Faster on slow uplinks, at a higher loss.",
+        "1, with --parallel data: weights lag by one step. Faster on slow uplinks; higher loss.",
     )
     weight_gradients: str = option(
         "step",
         PARALLELISM,
-        "Compute weight gradients per step (in pipeline bubbles) or per microbatch (less memory).",
+        "Compute them per step (in pipeline bubbles) or per microbatch (less memory).",
         before="microbatch",
     )
     """When weight gradients are computed: per ``microbatch``, or deferred until the end of the ``step``. The two differ in bits."""
@@ -432,7 +430,9 @@ class Recipe(RecipeOptions):
         if self.delay > 1:
             raise _wrong("delay", f"must be 0 or 1, found {self.delay}")
         if self.delay and not self.gradient_bits:
-            raise _wrong("delay", "1 needs gradient_bits 8 or 16, because only contributors gain by it")
+            raise _wrong(
+                "delay", "1 needs gradient_bits 8 or 16, as with parallel data, because only contributors gain by it"
+            )
 
     def needs(self, chosen: Collection[str] = ()) -> tuple[str, ...]:
         """Returns the :data:`FEATURES` that a PNode needs for this recipe. ``chosen``: the optimizers that single nodes choose."""

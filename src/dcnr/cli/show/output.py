@@ -162,7 +162,9 @@ def print_understood(fields: Mapping[str, str]) -> None:
 def _with_option(error: DCNRError) -> str:
     """Returns an error's message with the command-line option in place of the argument of the Python API."""
     argument = error.argument if isinstance(error, UsageError) else ""
-    problem = str(error)[len(argument) :].replace(" gradient_bits ", " --gradient-bits ")  # Other options depend on it.
+    problem = str(error)[len(argument) :]
+    for mentioned in ("gradient_bits ", "parallel data", "parallel pipeline"):  # Other options depend on these.
+        problem = problem.replace(f" {mentioned}", f" --{mentioned.replace('_', '-')}")
     return f"--{argument.replace('_', '-')}{problem}" if argument else str(error)
 
 

@@ -72,7 +72,7 @@ def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any]
         return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
     count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
     gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
-    speed = f"{gain:.2f} times as fast on {best} PNode{'s' * (best > 1)} with --gradient-bits {data_parallel['gradient_bits']}"
+    speed = f"{gain:.2f} times as fast on {best} PNode{'s' * (best > 1)} with --parallel data"
     if not count:
         return f"{speed}; never clearly faster than a pipeline without bubbles"
     if count > recipe.microbatches:

@@ -23,7 +23,7 @@ def idle_cores(recipe: Recipe, threads: Collection[int]) -> str:
     if batch < cores:
         remedies.append(f"--batch-size {cores} --microbatches {cores} occupies all, with fewer and larger steps")
     if count < max(threads):
-        remedies.append("--gradient-bits 0 trains as a pipeline, in which all threads of a PNode share a microbatch")
+        remedies.append("--parallel pipeline lets all threads of a PNode share a microbatch")
     stay = "stays" if cores - count == 1 and (count >= len(threads) or recipe.int8_base) else "stay"
     cause = f"a step has {count} microbatch{'es' * (count > 1)} and each has one {'PNode' if recipe.int8_base else 'thread'}"
     return f"{idle} {stay} idle, because {cause}: {'; '.join(remedies)}"
