@@ -46,7 +46,7 @@ async def asked(store: SharedStore, effect: StoreWeights | StoreCheck) -> Event:
 
 
 def test_weights_are_copied_without_the_state_of_the_optimizer(tmp_path: Path) -> None:
-    store = SharedStore(FolderStore(tmp_path), lambda event: None)
+    store = SharedStore(FolderStore(tmp_path))
     state, weights = a_state(), encode_header([("param.w", "F32", (3, 2))]) + WEIGHTS
 
     async def scenario() -> None:
@@ -70,7 +70,7 @@ def test_weights_are_copied_without_the_state_of_the_optimizer(tmp_path: Path) -
 
 
 def test_a_session_has_the_weights_of_its_release(tmp_path: Path) -> None:
-    store = SharedStore(Signing(tmp_path), lambda event: None)
+    store = SharedStore(Signing(tmp_path))
     key, shared, missing = session_key(WEIGHTS), weights_key(sha256_of(WEIGHTS)), session_key(b"missing")
 
     async def scenario() -> None:

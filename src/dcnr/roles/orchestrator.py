@@ -119,6 +119,7 @@ async def serve_store(
     from dcnr.roles.joining import found_or_find, has_charter, presence, record_of
     from dcnr.runtime.driver import Driver, Ports
     from dcnr.runtime.shared_store import SharedStore
+    from dcnr.runtime.store_space import SpaceWatch
     from dcnr.runtime.tensors import CountedTable, NumpyBackend
     from dcnr.runtime.worker import ThreadWorker
     from dcnr.session.dataset import shard_key
@@ -140,7 +141,7 @@ async def serve_store(
     sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
     if target is None:
         await last_store.refuse_if_replaced(folder, plain)
-    store = SharedStore(plain, driver.post)
+    store = SharedStore(SpaceWatch(plain, driver.post))
     sources = open_sources(options.data_from)
     tables = RemoteTables(sources.read, lambda sha256: store.get(shard_key(sha256)), folder.path / "tables", LIMITS)
     data = DataService(

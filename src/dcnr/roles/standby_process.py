@@ -29,8 +29,8 @@ from dcnr.roles.joining import presence, read_exclusions
 from dcnr.roles.orchestrator import complete_status
 from dcnr.roles.process import announce_ready, listen_on, seed_of, stop_on_signals
 from dcnr.runtime.driver import Driver, Ports
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import EventSink, Store
-from dcnr.runtime.store_space import SpaceWatch
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.store.standby import history
 from dcnr.store.standby.calls import StandbyCalls
@@ -82,11 +82,11 @@ class StandbyOptions:
     became_store: Callable[[str], None] = lambda address: None
 
 
-class _PacedReads(SpaceWatch):
+class _PacedReads(ForwardingStore):
     """Wraps the store of a data service, so that the weights that it passes on count towards an upload limit."""
 
     def __init__(self, store: Store, pacer: Pacer) -> None:
-        super().__init__(store, lambda event: None)
+        super().__init__(store)
         self._pacer = pacer
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:

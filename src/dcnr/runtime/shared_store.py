@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
-from dcnr.runtime.store_space import SpaceWatch
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import shared_key
 
 T = TypeVar("T")
@@ -16,7 +16,7 @@ _REMEMBERED = 10_000
 """Most store keys for which it is remembered that a session's object is found among the weights of a release."""
 
 
-class SharedStore(SpaceWatch):
+class SharedStore(ForwardingStore):
     """The orchestrator's view of its store: an object that a session lacks is looked up among the weights of releases. Objects are
     content-addressed, so these are the right bytes."""
 

@@ -9,18 +9,18 @@ from contextlib import contextmanager
 from dcnr.errors import AlreadyExists, StoreFull
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Event, StoreSpace
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import Store
 
 _SESSION = re.compile(r"sessions/([^/]+)/")
 
 
-class SpaceWatch:
+class SpaceWatch(ForwardingStore):
     """A :class:`~dcnr.runtime.ports.Store` wrapper that posts :class:`~dcnr.machine.StoreSpace` when the store is too full for an object of
     a session, and when it later accepts this object. Other objects prove nothing: a full store may still have room for small ones."""
 
     def __init__(self, store: Store, post: Callable[[Event], None]) -> None:
-        self.url = store.url
-        self._store = store
+        super().__init__(store)
         self._post = post
         self._refused: dict[SessionId, str] = {}
         """Per session, the key of the last object that the full store has refused. When it accepts that one, it has space again."""
@@ -55,24 +55,3 @@ class SpaceWatch:
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
         with self._watched(key):
             await self._store.create_from(key, chunks, sha256)
-
-    async def size(self, key: str) -> int:
-        return await self._store.size(key)
-
-    async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
-        return await self._store.get(key, start, length)
-
-    async def sha256(self, key: str) -> Sha256:
-        return await self._store.sha256(key)
-
-    async def signed_get(self, key: str, valid_s: float) -> str | None:
-        return await self._store.signed_get(key, valid_s)
-
-    async def put_hint(self, key: str, data: bytes) -> None:
-        await self._store.put_hint(key, data)
-
-    async def delete(self, key: str) -> None:
-        await self._store.delete(key)
-
-    async def list(self, prefix: str) -> list[str]:
-        return await self._store.list(prefix)

@@ -15,7 +15,7 @@ from pathlib import Path
 from dcnr.errors import NoCapacity, StoreUnavailable
 from dcnr.model.memory import mb
 from dcnr.runtime.durable import open_file, remove
-from dcnr.runtime.store_space import SpaceWatch
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import WEIGHTS
 from dcnr.store.mirror.layout import LARGE, hash_in
 from dcnr.store.standby.remote import RemoteStore
@@ -51,11 +51,11 @@ class Disk:
         self._used_bytes += size
 
 
-class Downloads(SpaceWatch):
+class Downloads(ForwardingStore):
     """Wraps the remote store of one part (``lane``) of the replication. A large object is read from start to end."""
 
     def __init__(self, remote: RemoteStore, disk: Disk, lane: str) -> None:
-        super().__init__(remote, lambda event: None)
+        super().__init__(remote)
         self._spare_share = _SPARE_SHARE * (lane == "work")
         self._remote, self._disk, self._folder = remote, disk, disk.partial / lane
         self._open: tuple[str, int, Path | None] = "", 0, None

@@ -9,18 +9,19 @@ from dcnr.errors import StoreUnavailable
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.people.log import SNAPSHOTS
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import Store
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.session import release, standby
 from dcnr.store.mirror.objects import first
 
 
-class ServedMirror(SharedStore):
+class ServedMirror(ForwardingStore):
     """Refuses all writes but those of the standby's own objects, and has the release log as far as the mirror has its ``current``. The
     mirror's own copy of that log may be behind, because each entry follows the release that it names, whether or not that is current."""
 
     def __init__(self, mirror: Store) -> None:
-        super().__init__(mirror, lambda event: None)
+        super().__init__(SharedStore(mirror))
         self.release_log: dict[str, bytes] = {}
         """The entries of the store's release log by key, in order."""
 
