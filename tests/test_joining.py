@@ -14,7 +14,8 @@ from dcnr.errors import NotAdmitted, Refused, Unreachable, UsageError
 from dcnr.membership.community import Community, admit
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.invite import Invite
-from dcnr.orchestrator.community.admissions import charter_key, decision_key
+from dcnr.orchestrator.community.admissions import decision_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol.messages import Join, Joined
 from dcnr.roles.joining import Membership, found_or_find
 from dcnr.roles.pnode import run_pnode

@@ -13,7 +13,8 @@ from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Emit, Exit, Instant, Respond
 from dcnr.membership.identity import peer_of
-from dcnr.orchestrator.community.admissions import Admissions, charter_key
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey

@@ -9,7 +9,7 @@ from dcnr.devtools.sim.process import StartArguments
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.templates import mlp
-from dcnr.orchestrator.community.admissions import charter_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from dcnr.membership.identity import sign
-from dcnr.orchestrator.community.admissions import charter_key, invite_key
+from dcnr.orchestrator.community.admissions import invite_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey

@@ -13,7 +13,8 @@ from dcnr.ids import Incarnation
 from dcnr.machine import Request, Respond, StoreCreate, StoreDelete, Tick
 from dcnr.membership.community import MEMBER, Caller
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.community.admissions import charter_key, member_key
+from dcnr.orchestrator.community.admissions import member_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.ledger import entry_key as ledger_key
 from dcnr.orchestrator.community.ledger import seal as seal_entry
 from dcnr.orchestrator.orchestrator import OrchestratorMachine

@@ -6,8 +6,9 @@ from dcnr.config import LIMITS
 from dcnr.ids import Incarnation, sha256_of
 from dcnr.machine import StoreCreate, Tick
 from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.people import stored_log
-from dcnr.orchestrator.standby.machine import StandbyMachine
+from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
@@ -140,9 +141,8 @@ def test_two_orchestrators_that_write_at_once_leave_a_snapshot():
 
 def test_a_standby_writes_snapshots_without_being_asked_and_nothing_else():
     standby = Orchestrator(objects := log(150))
-    standby._machine = StandbyMachine(
-        saved_age=None,
-        copy_of="store",
+    standby._machine = OrchestratorMachine(
+        role=StandbyRole(saved_age=None, copy_of="store"),
         peer="f" * 32,
         incarnation=Incarnation(boot=1, nonce="standby"),
         addresses=("standby:1",),

@@ -269,7 +269,7 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
         memory=None,
         network=model.network.id,
     )
-    full = SimpleNamespace(nodes=SimpleNamespace(free_bytes=lambda node, session: 0))
+    full = SimpleNamespace(nodes=SimpleNamespace(free_bytes=lambda node, session: 0), may_preempt=lambda replica: False)
     assert need.free_on(node, full) == shares * packed_bytes(model.network)
 
 

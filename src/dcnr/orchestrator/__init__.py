@@ -2,7 +2,8 @@
 
 Its layers, from the top (``pyproject.toml`` has the exact contract):
 
-1. ``orchestrator``, the root machine, passes events to ``pnodes`` and ``requests``. ``standby`` is the same machine on a mirror.
+1. ``orchestrator``, the root machine, passes events to ``pnodes`` and ``requests``. Its ``role`` is ``primary`` on the store, and
+   ``standby`` on a mirror.
 2. Services for all sessions: ``people``, ``passing``, ``releases``, ``ownership`` and ``inference``.
 3. The ``owner`` of one session builds both training strategies, ``pipeline`` and ``data_parallel``.
 4. What the strategies share: the controllers in ``session``, and ``audit``, ``steps`` and ``placement``.

@@ -70,8 +70,6 @@ class Effects:
         self.community = community
         self.signer = signer
         self.limits = limits
-        self.is_standby = False
-        """Whether this process is a standby, which serves from a mirror and never writes the store's objects."""
         self.standbys: tuple[m.StandbyState, ...] = ()
         """The community's standbys, with their addresses."""
         self.now = Instant(0.0)
@@ -87,6 +85,8 @@ class Effects:
         self.model_name: Callable[[Record], str] = lambda record: ""
         """Returns the name under which a session's model was imported; '' = it was not imported."""
         self.on_phase: OnPhase = lambda session, old, new: None
+        self.may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible
+        """Returns whether a PNode would end a replica to make room for one that this orchestrator places."""
         self._secret = secret
         self._wall_clock = wall_clock
         self.flows = Flows()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
@@ -54,7 +55,6 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
-from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
@@ -66,9 +66,11 @@ from dcnr.orchestrator.passing.tracker import WeightTracker
 from dcnr.orchestrator.phase import OnPhase
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
+from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import deliver
 from dcnr.orchestrator.requests.followers import Followers
+from dcnr.orchestrator.role import Parts, Role
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage
@@ -79,9 +81,8 @@ from dcnr.session.standby import StandbysSeen
 
 class OrchestratorMachine:
     """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`). ``secret`` signs data tokens (16 to 64 random bytes of this
-    start). ``wall_clock`` gives the Unix time; its default, the monotonic time, suits only simulations."""
-
-    is_standby = False
+    start). ``wall_clock`` gives the Unix time; its default, the monotonic time, suits only simulations. ``role`` is that of an
+    orchestrator that writes the store, unless another is given."""
 
     def __init__(
         self,
@@ -99,10 +100,12 @@ class OrchestratorMachine:
         presence: Presence | None = None,
         lineage: Lineage | None = None,
         on_phase: OnPhase = lambda session, old, new: None,
+        role: Role | None = None,
     ) -> None:
+        self._role: Role = role or PrimaryRole()
         self.limits = limits
         self._store = store
-        self._own = m.Descriptor(
+        own = m.Descriptor(
             peer=peer,
             incarnation=incarnation,
             role="orchestrator",
@@ -118,7 +121,8 @@ class OrchestratorMachine:
             community=community,
             signer=signer,
         )
-        self._effects.on_phase, self._effects.is_standby = on_phase, self.is_standby
+        self._effects.on_phase = on_phase
+        self._effects.may_preempt = self._role.may_preempt
         self._changes = 0
         """The community's change counter when the charter was last checked for a takeover."""
         self._succession = Succession(self._effects, lineage or Lineage(), store)
@@ -138,11 +142,14 @@ class OrchestratorMachine:
                 lambda: (*addresses, *self._leases.others()),
                 self._charter_changed,
                 self._ledger,
+                self._role.charter_log,
             )
             self._operators = Operators(self._effects, community, self._admissions)
         planner = Planner(self._effects, self._ledger)
         self._serving = Serving(self._effects, planner)
-        self._distrust = Distrust(self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins))
+        self._distrust = Distrust(
+            self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins), self._role.distrust_prefix
+        )
         if self._ledger is not None:
             self._ledger.on_read = self._distrust.ledger_read
             self._distrust.on_expired = lambda peer: self._pnodes.contradiction_expired(peer)
@@ -166,7 +173,12 @@ class OrchestratorMachine:
         self._response_audits: ResponseAudits | None = None
         if self._admissions is not None:
             self._response_audits = ResponseAudits(
-                self._effects, self._auditors, self._models, self._admissions, self._distrust
+                self._effects,
+                self._auditors,
+                self._models,
+                self._admissions,
+                self._distrust,
+                self._role.response_contradicted,
             )
         self._sessions = Sessions(
             effects=self._effects,
@@ -187,17 +199,18 @@ class OrchestratorMachine:
             serving=self._serving,
             models=self._models,
             followers=self._followers,
+            submissions=self._role.submissions(self._effects),
         )
         self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
         self._pnodes = PNodes(
             effects=self._effects,
-            own=self._own,
+            own=own,
             ledger=self._ledger,
             sessions=self._sessions,
             serving=self._serving,
             models=self._models,
             auditors=self._auditors,
-            homes=Homes(self._effects, self._sessions, self._clients.releases),
+            hosting=self._role,
             admissions=self._admissions,
             operators=self._operators,
         )
@@ -206,12 +219,31 @@ class OrchestratorMachine:
         self._started_at: Instant | None = None
         self._last_at = Instant(0.0)
         self._checked_at = Instant(0.0)
+        self._role.attach(self._parts())
+
+    def _parts(self) -> Parts:
+        return Parts(
+            effects=self._effects,
+            pnodes=self._pnodes,
+            clients=self._clients,
+            sessions=self._sessions,
+            leases=self._leases,
+            models=self._models,
+            draws=self._draws,
+            distrust=self._distrust,
+            admissions=self._admissions,
+            operators=self._operators,
+            response_audits=self._response_audits,
+            gossip=self._gossip,
+        )
 
     # --- the machine's interface ----------------------------------------------------------------------------
 
     def handle(self, now: Instant, event: Event) -> list[Effect]:
         effects = self._effects
         effects.now = now
+        if self._role.handle(event):
+            event = Tick()
         if self._started_at is None:
             self._started_at = self._last_at = effects.started_at = now
             self._sessions.reading += 1
@@ -228,7 +260,7 @@ class OrchestratorMachine:
             case Received():
                 self._received(event)
             case Request(id=id, message=message, local=local):
-                effects.respond_with(id, self._answer(id, message, local))
+                effects.respond_with(id, self._role.answer(id, message, partial(self._answer, id, message, local)))
             case RequestGone(id=id):
                 self._followers.gone(id)
                 self._serving.gone(id)
@@ -286,14 +318,8 @@ class OrchestratorMachine:
         return out
 
     def _begin(self) -> None:
-        self._sessions.boot()
         self._sessions.reading -= 1
-        self._leases.poll()
-        if self._admissions is not None:
-            self._admissions.begin()
-            self._draws.begin()
-        if self._operators is not None:
-            self._operators.begin()
+        self._role.begin()
 
     def deadline(self) -> Instant | None:
         """Time of the next ``Tick``: at most one heartbeat interval away, so that a pause of this process itself is noticed."""
@@ -454,7 +480,7 @@ class OrchestratorMachine:
     def _status(self, peer: PeerId) -> m.Status:
         effects = self._effects
         return m.Status(
-            descriptor=self._own,
+            descriptor=self._pnodes.own,
             uptime_s=effects.now - (self._started_at or effects.now),
             nodes=sum(n.usable for n in effects.nodes.values()),
             sessions_running=sum(o.running for o in self._sessions.owners.values()),

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ipaddress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Protocol
 
-from dcnr.ids import PeerId, is_temporary
+from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant, Knock, Knocked, LinkUp
 from dcnr.membership.liveness import Colour, Pulse
 from dcnr.membership.roster import Node, unfit
@@ -16,7 +17,6 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
@@ -25,6 +25,16 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.phase import Phase
 from dcnr.protocol import messages as m
 from dcnr.session.tokens import SECRET_BYTES_MOST
+
+
+class HostingReports(Protocol):
+    """Takes what the heartbeats of PNodes report about the sessions that they host and the files that they keep."""
+
+    def inventory_reported(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
+        """A PNode has listed the files in its home, to learn which of them it may delete."""
+
+    def unknown_session_reported(self, peer: PeerId, session: SessionId) -> None:
+        """A PNode hosts a session that this orchestrator does not know."""
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -39,7 +49,7 @@ class PNodes:
     serving: Serving
     models: ServedModels
     auditors: Auditors
-    homes: Homes
+    hosting: HostingReports
     admissions: Admissions | None
     operators: Operators | None
 
@@ -304,11 +314,10 @@ class PNodes:
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
         node.home_problem = message.home_problem[: self.effects.limits.address_characters]
-        has_sessions = not self.effects.is_standby
-        for inventory in message.inventory[:has_sessions]:
-            self.homes.heard(peer, node, inventory)
-        for restart in message.restart[:1]:
-            self._report_restart(peer, node, restart)
+        if message.inventory:
+            self.hosting.inventory_reported(peer, node, message.inventory[0])
+        if message.restart:
+            self._report_restart(peer, node, message.restart[0])
         since = node.unreachable
         node.unreachable = {p: since.get(p, self.effects.now) for p in message.unreachable}
         for other, reason in zip(message.unreachable, message.reasons, strict=False):
@@ -334,8 +343,8 @@ class PNodes:
                 node.foreign_bytes += progress.reserved_bytes
             if owner is not None:
                 owner.reported_by(peer)
-            elif has_sessions and not is_temporary(progress.session) and not self.sessions.reading:
-                self.sessions.hosted(peer, progress.session)
+            else:
+                self.hosting.unknown_session_reported(peer, progress.session)
         if node.foreign_bytes < before:
             self.sessions.place_if_waiting()
         if _states(node) != states:
@@ -360,6 +369,10 @@ class PNodes:
             if progress.task_age_s > most_s:
                 return f"one of its computations has not ended after {progress.task_age_s:.1f} s"
         return ""
+
+    def move(self, addresses: tuple[str, ...]) -> None:
+        """Changes the addresses in this orchestrator's descriptor."""
+        self.own = replace(self.own, addresses=addresses)
 
     def tell_others(self, addresses: tuple[str, ...], standbys: tuple[str, ...]) -> None:
         """Tell the PNodes where the other orchestrators and the standbys are."""

@@ -16,7 +16,8 @@ from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.membership.invite import Invite
 from dcnr.membership.names import invented
-from dcnr.orchestrator.community.admissions import charter_key, decision_key
+from dcnr.orchestrator.community.admissions import decision_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.runtime.durable import read_file, remove, replace_whole
 from dcnr.runtime.keys import open_key, verify

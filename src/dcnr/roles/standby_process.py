@@ -21,8 +21,9 @@ from dcnr.machine import AddressesChanged, Event
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.invite import Invite
 from dcnr.membership.reachability import PortMapping, ReachabilityVerdict, is_ip, join_address, parse_near
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.standby.copy_age import AGE
-from dcnr.orchestrator.standby.machine import StandbyMachine
+from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.protocol import messages as m
 from dcnr.roles.gateway import GatewayOptions
 from dcnr.roles.joining import presence, read_exclusions
@@ -99,7 +100,7 @@ class StandbyProcess:
     ``http``: the address at which its gateway listens."""
 
     hub: LinkHub
-    machine: StandbyMachine
+    role: StandbyRole
     follower: Follower
 
     def __init__(self, options: StandbyOptions, folder: HomeFolder, community: Community, http: str) -> None:
@@ -158,9 +159,9 @@ class StandbyProcess:
             pace=self._pace,
             relay=Relay(LIMITS, self._pace),
         )
-        self.machine = machine = StandbyMachine(
-            saved_age=folder.load(AGE),
-            copy_of="" if source is None else source.stores[-1],
+        self.role = StandbyRole(saved_age=folder.load(AGE), copy_of="" if source is None else source.stores[-1])
+        machine = OrchestratorMachine(
+            role=self.role,
             peer=folder.peer,
             incarnation=folder.incarnation,
             addresses=hub.descriptor.addresses,
@@ -197,24 +198,24 @@ class StandbyProcess:
         return code
 
     def _check_available(self, call: str) -> None:
-        if call in _WHILE_FRESH and self.follower.link is None and (reason := self.machine.stale):
+        if call in _WHILE_FRESH and self.follower.link is None and (reason := self.role.stale):
             raise Unreachable(reason)
 
     async def _watch(self) -> None:
         """Saves the charter and the store's addresses, restarts if the charter gives this machine another role, and narrates."""
-        machine, told = self.machine, ""
+        role, told = self.role, ""
         while True:
             await asyncio.sleep(_WATCH_S)
             with contextlib.suppress(OSError):  # The next look tries again.
                 self._save()
                 if self._folder.peer not in self._community.standbys:
                     self.restart()
-            if machine.waits_for:
-                state = f"{machine.stale or 'serving from its copy'}. Decisions wait for {machine.waits_for}"
+            if role.waits_for:
+                state = f"{role.stale or 'serving from its copy'}. Decisions wait for {role.waits_for}"
             else:
                 state = (
                     "copying the store"
-                    if machine.stale
+                    if role.stale
                     else "the store answers, and this standby has a copy to serve from"
                 )
             if state != told:
@@ -289,7 +290,7 @@ class StandbyProcess:
             await self._announce()
 
     def own_state(self) -> m.StandbyState:
-        state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.machine.age_s)
+        state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.role.age_s)
         gateway, (host, _, port) = self._options.gateway, self._http.rpartition(":")
         if (
             gateway.public_url or not state.direct

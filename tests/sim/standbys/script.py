@@ -51,7 +51,7 @@ class Script:
         """Starts all processes, and waits until every standby has a copy."""
         for process in self.world.processes:
             self.world.launch(process)
-        while not all(site.machine and site.machine.age_s >= 0 for site in self.world.sites[1:]):
+        while not all(site.machine and site.standby.age_s >= 0 for site in self.world.sites[1:]):
             await elapse(1)
 
     async def run(self) -> None:
@@ -251,7 +251,7 @@ class Script:
             return True
         if follower is None:
             return not site.machine.ready
-        return follower.link is None or bool(site.machine.stale) or site.machine.age_s > BOUND_S - SETTLE_S
+        return follower.link is None or bool(site.standby.stale) or site.standby.age_s > BOUND_S - SETTLE_S
 
     async def _serve_without(self, store: Site) -> None:
         """Checks that a standby serves without the store: it knows a new key, places a replica of ``current``, and replaces it."""

@@ -50,6 +50,8 @@ class Site(Process):
         self.port = _Folder(name, self.disk, self)
         self.loop = ProcessLoop(world, self)
         self.follower: Follower | None = None
+        self.standby: Any = None
+        """The role of the newest state machine if that is a standby's."""
         self.clock_error_s = 0
         self.night_seen_s = 0.0
         """The world's ``night_s`` when the state machine has last read its wall clock."""
@@ -123,8 +125,10 @@ class Site(Process):
         options = start.for_orchestrator() | member | {"signer": self.signer, "wall_clock": self._read_clock}
         self.record = member["presence"].record
         if self.follower is None:
+            self.standby = None
             return world.machines.orchestrator(limits=world.limits, lineage=self.lineage, **options)
-        return world.machines.standby(limits=world.limits, saved_age=self.home.get(AGE), copy_of=self.store, **options)
+        self.standby = world.machines.standby_role(saved_age=self.home.get(AGE), copy_of=self.store)
+        return world.machines.orchestrator(limits=world.limits, role=self.standby, **options)
 
     def introduce(self, known: Community) -> None:
         """Shows this site's record and charters to a client, as every server does first. Raises :class:`Refused` if it is no member."""
@@ -145,7 +149,7 @@ class Site(Process):
     async def met(self, address: str) -> None: ...
 
     def own_state(self) -> m.StandbyState:
-        return m.StandbyState(peer=self.peer, addresses=(self.address,), age_s=self.machine.age_s)
+        return m.StandbyState(peer=self.peer, addresses=(self.address,), age_s=self.standby.age_s)
 
     def reader(self, remote: Any, lane: str) -> Any:
         return remote

@@ -20,7 +20,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import Refused
 from dcnr.membership.community import COMMUNITY, recall
-from dcnr.orchestrator.community.admissions import charter_key
+from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.log import SNAPSHOTS
 from dcnr.pnode.continuation import CONTINUATION
@@ -133,7 +133,8 @@ class StandbyWorld(World):
                 super()._perform(process, effect)
 
     def _check_read_only(self, process: Process, effect: e.Effect) -> None:
-        if isinstance(effect, e.StoreCreate | e.StoreHint | e.StoreDelete) and process.machine.is_standby:
+        is_standby = isinstance(process, Site) and process.standby is not None
+        if isinstance(effect, e.StoreCreate | e.StoreHint | e.StoreDelete) and is_standby:
             for key in effect.keys if isinstance(effect, e.StoreDelete) else (effect.key,):
                 if not key.startswith((PREFIX, SNAPSHOTS)):
                     raise Violation("ReadOnly", f"a standby writes {key}")

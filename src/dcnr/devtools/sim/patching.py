@@ -34,7 +34,7 @@ class Patch:
 class Machines:
     pnode: Any
     orchestrator: Any
-    standby: Any
+    standby_role: Any
     solve: Any
     client: Any
     starting: Any
@@ -87,7 +87,7 @@ def _loaded() -> Machines:
     return Machines(
         pnode=importlib.import_module("dcnr.pnode.pnode").PNodeMachine,
         orchestrator=importlib.import_module("dcnr.orchestrator.orchestrator").OrchestratorMachine,
-        standby=importlib.import_module("dcnr.orchestrator.standby.machine").StandbyMachine,
+        standby_role=importlib.import_module("dcnr.orchestrator.standby.role").StandbyRole,
         solve=importlib.import_module("dcnr.orchestrator.placement.search").solve,
         client=importlib.import_module("dcnr.client.requests").Requests,
         starting=importlib.import_module("dcnr.store.mirror.starting"),

@@ -26,19 +26,18 @@ from typing import Any
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, sha256_of
-from dcnr.machine import Close, Exit, StoreFailed, StoreList
+from dcnr.machine import Close, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.community.charter_log import OpenCharterLog, StoredCharters
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.trust.takeover import replacement_of
 
-CHARTERS = "charter/"
 _INVITES = "community/invites/"
 _EXCLUDED = "community/excluded/"
 _NEWS_PER_S = 0.1
@@ -46,10 +45,6 @@ _NEWS_PER_S = 0.1
 _NEWS_BURST = 10.0
 USES_MOST = 1000
 """Maximum number of machines per invite. Each takes one object in the store, and these are searched in order."""
-
-
-def charter_key(number: int) -> str:
-    return f"{CHARTERS}{number:020d}"
 
 
 def member_key(peer: PeerId, number: int = 1) -> str:
@@ -99,6 +94,7 @@ class Admissions:
         addresses: Callable[[], tuple[str, ...]],
         changed: Callable[[], None] = lambda: None,
         ledger: StoredLedger | None = None,
+        open_charter_log: OpenCharterLog = StoredCharters,
     ) -> None:
         self._effects = effects
         self._community = community
@@ -106,13 +102,11 @@ class Admissions:
         self._changed = changed
         self._ledger = ledger
         self._decisions = SharedLog(effects, decision_key, self._decide, community.decisions)
-        self._charters = SharedLog(effects, charter_key, self._adopt, len(community.charters.envelopes))
+        self._charters = open_charter_log(effects, community, self._adopt)
         self._logged = set(community.charters.envelopes)
         """The signed charter versions that the store has. This process also learns of others from the servers to which it connects."""
         self._applied = community.charters.newest.id, community.charters.frozen
         """The charter version and the fork of which PNodes and sessions have been told."""
-        if effects.is_standby:  # It may know versions that its mirror lacks.
-            self._charters.known = 0
         self._heard = TokenBuckets(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
         """The machines that are known here to have joined by each invite, in slot order."""
@@ -149,7 +143,7 @@ class Admissions:
                 self._effects.send(peer, replace(news, operator=node.operator, operator_known=node.operator_known))
 
     def _adopt(self, envelope: bytes) -> None:
-        """Applies the next charter in the store, and exits if it no longer names this orchestrator."""
+        """Applies the next version of the charter log, and tells PNodes and sessions if it changes anything."""
         charters = self._community.charters
         self._logged.add(envelope)
         try:
@@ -168,12 +162,7 @@ class Admissions:
             return
         self._effects.emit("charter_adopted", None, {"version": charters.current.version})
         self._changed()
-        if (signer := self._effects.signer) is None or self._effects.is_standby:
-            return
-        # After a takeover, `Succession` exits, when it has marked the store.
-        if signer.key.hex() not in charters.current.orchestrators and not replacement_of(charters, signer.key.hex()):
-            reason = f"charter {charters.current.version} of the community does not name this orchestrator any more"
-            self._effects.out.append(Exit(code=1, reason=reason))
+        self._charters.check_named()
 
     async def fresh_charter(self) -> None:
         """Reads the charters that other orchestrators have stored since the last regular read."""
@@ -206,14 +195,11 @@ class Admissions:
             await self._store(lambda: self._community.charters.unknown(news.charters))
 
     async def _store(self, missing: Callable[[], tuple[bytes, ...]]) -> None:
-        """Appends the charter versions that ``missing`` returns to the store until there is none. Other orchestrators may do the same.
-        Those that only this process knows come first. A standby only applies them."""
+        """Adds the charter versions that ``missing`` returns to the log until there is none. Other orchestrators may do the same.
+        Those that only this process knows come first."""
         charters = self._community.charters
         while envelopes := [one for one in charters.envelopes if one not in self._logged] or missing():
-            if self._effects.is_standby:
-                self._adopt(envelopes[0])
-            else:
-                await self._charters.append(envelopes[0])
+            await self._charters.add(envelopes[0])
 
     # --- exclusions -----------------------------------------------------------------------------------------
 

@@ -34,23 +34,43 @@ AUDITORS_MOST = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Resampled:
+class Resampled:
     """An auditor's signed receipt, with the tokens that it has resampled."""
 
     receipt: ResponseReceipt
     signed: m.Signed
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contradiction:
+    """An inference response for which at least one auditor has resampled other tokens."""
+
+    response: ResponseReceipt
+    signed: m.Signed
+    """The receipt of the response, as its PNode has signed it."""
+    results: tuple[Resampled, ...]
+    """The results of all auditors, including those that agree with the response."""
+    weights: ModelVersion
+    proven: bool
+    """Whether the results suffice to accuse the PNode."""
+
+
 class ResponseAudits:
-    """An orchestrator's audits of inference responses."""
+    """An orchestrator's audits of inference responses. ``contradicted`` acts on an audit that ends with a contradiction, and returns the id
+    of the evidence, or '' if it accuses nobody."""
 
     def __init__(
-        self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions, distrust: Distrust
+        self,
+        effects: Effects,
+        auditors: Auditors,
+        models: ServedModels,
+        admissions: Admissions,
+        distrust: Distrust,
+        contradicted: Callable[[Contradiction], Sha256],
     ) -> None:
         self._effects, self._auditors, self._models = effects, auditors, models
         self._admissions, self._distrust = admissions, distrust
-        self.defer: Callable[[ResponseReceipt, Sequence[m.Signed], ModelVersion], None] | None = None
-        """At a standby, which cannot quarantine: queues a contradicted response, its signed receipt with the auditors', and its weights."""
+        self._contradicted = contradicted
         self._audited: set[Sha256] = set()
         """Ids of the responses whose audits are in progress."""
         self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
@@ -93,7 +113,7 @@ class ResponseAudits:
     ) -> None:
         """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: its own, and then the auditors'.
         Distrusts it if they decide nothing, but a trusted auditor contradicts it. Otherwise raises :class:`ProtocolError`."""
-        response, results = await self._verified(receipts[0]), dict[PeerId, _Resampled]()
+        response, results = await self._verified(receipts[0]), dict[PeerId, Resampled]()
         for signed in receipts[1 : 1 + AUDITORS_MOST]:
             auditor = (await self._verified(signed)).peer
             reply = m.AnswerAudited(answer=response.id, receipt=(signed,))
@@ -108,7 +128,10 @@ class ResponseAudits:
             self._auditors.suspect(response.peer)
             await self._distrust.begin(response.peer, response.id)
         elif not self._auditors.has_failed(response.peer, _session_of(response)):
-            self._accuse(response, receipts[0], _differing(response, results.values()), weights)
+            contradiction = Contradiction(
+                response=response, signed=receipts[0], results=tuple(results.values()), weights=weights, proven=True
+            )
+            self.accuse(contradiction)
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
         """Passes an auditor's result, or refusal, to the audit that waits for it."""
@@ -116,7 +139,7 @@ class ResponseAudits:
             self._asked[peer][1](message)
 
     async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
-        is_trusted, results = self._auditors.is_trusted, list[_Resampled]()
+        is_trusted, results = self._auditors.is_trusted, list[Resampled]()
         asked, distrust_key = [response.peer], ""
         while not (result := _verdict(response, results, is_trusted)):
             auditor = await self._find_auditor(response, served, asked, disputed=bool(distrust_key))
@@ -131,11 +154,16 @@ class ResponseAudits:
                 distrust_key = await self._distrust.begin(response.peer, response.id)
         self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
-        if distrust_key and result != PASSED and self.defer is not None:
-            self.defer(response, (signed, *(each.signed for each in results)), served.weights)
-        if result == FAILED and self.defer is None:
-            evidence = self._accuse(response, signed, _differing(response, results), served.weights)
-        elif result == PASSED and distrust_key:
+        if distrust_key and result != PASSED:
+            contradiction = Contradiction(
+                response=response,
+                signed=signed,
+                results=tuple(results),
+                weights=served.weights,
+                proven=result == FAILED,
+            )
+            evidence = self._contradicted(contradiction)
+        if result == PASSED and distrust_key:
             await self._distrust.clear(distrust_key)
             self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
         elif distrust_key and not result:
@@ -153,13 +181,13 @@ class ResponseAudits:
         }
         self._effects.emit("answer_audited", None, data)
 
-    def _accuse(
-        self, response: ResponseReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: ModelVersion
-    ) -> Sha256:
-        """Quarantine the PNode. Returns the id of the evidence."""
+    def accuse(self, contradiction: Contradiction) -> Sha256:
+        """Quarantines the PNode whose response is proven wrong. Returns the id of the evidence."""
+        response, weights = contradiction.response, contradiction.weights
+        others = _differing(response, contradiction.results)
         states = weights.manifest.states
         wrong = WrongResponse(
-            receipt=signed,
+            receipt=contradiction.signed,
             auditors=others,
             definition=weights.definition,
             rewrites=weights.source.record.rewrites,
@@ -233,7 +261,7 @@ class ResponseAudits:
 
     def _check_reply(
         self, response: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None
-    ) -> _Resampled | None:
+    ) -> Resampled | None:
         """Verifies an auditor's reply; ``None`` = it is not a valid resampling of this response."""
         if reply is None or not reply.receipt:
             return None
@@ -245,10 +273,10 @@ class ResponseAudits:
             return None
         same = receipt.serving_class == response.serving_class and len(receipt.tokens) == len(response.tokens)
         belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, response.id, response.vocabulary)
-        return _Resampled(receipt=receipt, signed=signed) if same and belongs else None
+        return Resampled(receipt=receipt, signed=signed) if same and belongs else None
 
 
-def _verdict(response: ResponseReceipt, results: Sequence[_Resampled], is_trusted: Callable[[PeerId], bool]) -> str:
+def _verdict(response: ResponseReceipt, results: Sequence[Resampled], is_trusted: Callable[[PeerId], bool]) -> str:
     return decided(
         results,
         lambda each: first_wrong(response, each.receipt) >= 0,
@@ -257,7 +285,7 @@ def _verdict(response: ResponseReceipt, results: Sequence[_Resampled], is_truste
     )
 
 
-def _differing(response: ResponseReceipt, results: Iterable[_Resampled]) -> tuple[m.Signed, ...]:
+def _differing(response: ResponseReceipt, results: Iterable[Resampled]) -> tuple[m.Signed, ...]:
     """Returns the receipts of the auditors that have sampled other tokens than the response has."""
     return tuple(each.signed for each in results if first_wrong(response, each.receipt) >= 0)
 

@@ -87,9 +87,9 @@ class ReplicaNeeds:
 
 
 def room_on(node: Node, effects: Effects, serving: str) -> int:
-    """The memory that a PNode has for the replica ``serving``. The store's orchestrator also gets that of replicas for standbys alone."""
-    others = (state for state in node.servings if state.preemptible and state.serving != serving)
-    return effects.nodes.free_bytes(node, None) + sum(one.reserved_bytes for one in others if not effects.is_standby)
+    """The memory that a PNode has for the replica ``serving``, including that of the replicas that it would preempt."""
+    preempted = (state for state in node.servings if state.serving != serving and effects.may_preempt(state))
+    return effects.nodes.free_bytes(node, None) + sum(state.reserved_bytes for state in preempted)
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:

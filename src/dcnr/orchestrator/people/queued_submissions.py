@@ -30,6 +30,13 @@ class QueuedSubmissions(StoredSubmissions):
         self._entries: dict[str, Submission] = {}
         """Cache of the queued submissions without their texts, by key."""
 
+    async def fresh(self) -> Submissions:
+        """Returns the mirror's newest state. Only the store logs a change of the number of approvals."""
+        return await self.log.fresh()
+
+    def start_sweeping(self) -> None:
+        """Does nothing: the store sweeps its texts, and the mirror follows it."""
+
     async def _queue(self) -> tuple[list[Submission], set[str], Submissions]:
         """Returns the waiting submissions, oldest first, the ids whose withdrawals wait, and the mirror's newest state."""
         keys = await self._effects.listed(QUEUE)

@@ -19,7 +19,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.documents import StoredDocuments
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
-from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
@@ -40,6 +39,7 @@ class People:
         admissions: Admissions | None,
         ledger: StoredLedger | None,
         releases: StoredReleases,
+        submissions: StoredSubmissions,
         rule: PromotionRule,
         older: Callable[[], Flow[list[str]]],
     ) -> None:
@@ -49,7 +49,7 @@ class People:
         self._releases = releases
         self._votes = rule.votes
         self._directory = StoredLog(effects, Directory())
-        self._submissions = QueuedSubmissions(effects) if effects.is_standby else StoredSubmissions(effects)
+        self._submissions = submissions
         self._moderation = Moderation(effects, self._submissions, self._directory, older)
         self._documents = StoredDocuments(effects, self._submissions, self._moderation)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)

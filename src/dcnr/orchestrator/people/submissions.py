@@ -46,14 +46,14 @@ class StoredSubmissions:
     async def fresh(self) -> Submissions:
         """Returns the newest state, with the number of approvals that the charter asks for."""
         state = await self.log.fresh()
-        if (community := self._effects.community) is not None and not self._effects.is_standby:
+        if (community := self._effects.community) is not None:
             rule = community.charter.approvals, community.charter.version
             if state.require(*rule) is not None:
                 await self.log.commit(lambda state: state.require(*rule))
         return state
 
     def start_sweeping(self) -> None:
-        if not (self._sweeping or self._effects.is_standby):
+        if not self._sweeping:
             self._sweeping = True
             self._effects.flows.start(self._sweep())
 

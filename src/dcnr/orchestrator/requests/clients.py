@@ -37,6 +37,7 @@ from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.requests import People
+from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.creation import Creation
@@ -66,6 +67,7 @@ class Clients:
         serving: Serving,
         models: ServedModels,
         followers: Followers,
+        submissions: StoredSubmissions,
     ) -> None:
         self._effects = effects
         self._ledger = ledger
@@ -79,7 +81,7 @@ class Clients:
         self._release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
-        self.people = People(effects, admissions, ledger, self.releases, rule, leases.without_moderation)
+        self.people = People(effects, admissions, ledger, self.releases, submissions, rule, leases.without_moderation)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)

@@ -1,1 +1,1 @@
-"""The state machine of a standby: an orchestrator on a mirror, which serves releases and decides nothing."""
+"""The role of a standby: an orchestrator on a mirror, which serves releases and decides nothing."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from dcnr.errors import DCNRError, Refused
 from dcnr.membership.community import Community
-from dcnr.orchestrator.community.admissions import CHARTERS, charter_key
+from dcnr.orchestrator.community.charter_log import CHARTERS, charter_key
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import MirrorCompleted

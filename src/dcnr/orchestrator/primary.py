@@ -1,0 +1,69 @@
+"""The role of an orchestrator that writes the store: it owns sessions, and makes the community's decisions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dcnr.ids import PeerId, SessionId, Sha256, is_temporary
+from dcnr.machine import Event
+from dcnr.membership.community import Community
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.community.charter_log import CharterLog, StoredCharters
+from dcnr.orchestrator.community.distrust import LEDGER_PREFIX
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.homes import Homes
+from dcnr.orchestrator.inference.audits import Contradiction
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.role import DefaultAnswer, Parts
+from dcnr.protocol import messages as m
+
+
+class PrimaryRole:
+    """The default :class:`~dcnr.orchestrator.role.Role`. Several orchestrators can have it on the same store."""
+
+    distrust_prefix = LEDGER_PREFIX
+
+    def charter_log(self, effects: Effects, community: Community, adopt: Callable[[bytes], None]) -> CharterLog:
+        return StoredCharters(effects, community, adopt)
+
+    def submissions(self, effects: Effects) -> StoredSubmissions:
+        return StoredSubmissions(effects)
+
+    def attach(self, parts: Parts) -> None:
+        self._parts = parts
+        self._homes = Homes(parts.effects, parts.sessions, parts.clients.releases)
+
+    def begin(self) -> None:
+        parts = self._parts
+        parts.sessions.boot()
+        parts.leases.poll()
+        if parts.admissions is not None:
+            parts.admissions.begin()
+            parts.draws.begin()
+        if parts.operators is not None:
+            parts.operators.begin()
+
+    def handle(self, event: Event) -> bool:
+        return False
+
+    async def answer(self, request: int, message: m.Message, default: DefaultAnswer) -> m.Message | None:
+        return await default()
+
+    def inventory_reported(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
+        self._homes.heard(peer, node, inventory)
+
+    def unknown_session_reported(self, peer: PeerId, session: SessionId) -> None:
+        sessions = self._parts.sessions
+        if not is_temporary(session) and not sessions.reading:
+            sessions.hosted(peer, session)
+
+    def may_preempt(self, replica: m.ServingState) -> bool:
+        """A replica that only standbys use gives way to those of the store's orchestrators."""
+        return replica.preemptible
+
+    def response_contradicted(self, contradiction: Contradiction) -> Sha256:
+        """Quarantines the PNode if the audit has proven it wrong."""
+        if not contradiction.proven:
+            return Sha256("")
+        assert self._parts.response_audits is not None
+        return self._parts.response_audits.accuse(contradiction)

@@ -1,0 +1,86 @@
+"""The role of an orchestrator: all in which one that writes the store (``primary``) differs from one on a mirror (``standby``).
+
+The role is chosen once, when the state machine is made. No part asks which role it has: it calls the role, or an object that the role has made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from dcnr.flow import Flow
+from dcnr.ids import Sha256
+from dcnr.machine import Event
+from dcnr.membership.community import Community
+from dcnr.membership.gossip import Gossip
+from dcnr.orchestrator.audit.draws import AuditDraws
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.charter_log import CharterLog
+from dcnr.orchestrator.community.distrust import Distrust
+from dcnr.orchestrator.community.operators import Operators
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.audits import Contradiction, ResponseAudits
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.ownership.leases import Leases
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.pnodes import HostingReports, PNodes
+from dcnr.orchestrator.requests.clients import Clients
+from dcnr.protocol import messages as m
+
+DefaultAnswer = Callable[[], Flow[m.Message | None]]
+"""Answers a request with the handlers that all roles share; ``None`` = the response is sent later."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Parts:
+    """The parts of an orchestrator through which its role acts. The optional ones exist only in a community."""
+
+    effects: Effects
+    pnodes: PNodes
+    clients: Clients
+    sessions: Sessions
+    leases: Leases
+    models: ServedModels
+    draws: AuditDraws
+    distrust: Distrust
+    admissions: Admissions | None
+    operators: Operators | None
+    response_audits: ResponseAudits | None
+    gossip: Gossip | None
+
+
+class Role(HostingReports, Protocol):
+    """The behavior of one orchestrator's state machine that depends on whether it writes the store."""
+
+    # --- while the state machine is made --------------------------------------------------------------------
+
+    distrust_prefix: str
+    """Prefix of the store keys under which this role records distrusted PNodes."""
+
+    def charter_log(self, effects: Effects, community: Community, adopt: Callable[[bytes], None]) -> CharterLog:
+        """Makes the log of charter versions, which calls ``adopt`` with each new one."""
+
+    def submissions(self, effects: Effects) -> StoredSubmissions:
+        """Makes the handlers of requests about people's submissions."""
+
+    def attach(self, parts: Parts) -> None:
+        """Takes the finished parts, before the first event."""
+
+    # --- while it runs --------------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """Starts the role's recurring work, once it is certain that no other store has replaced this one."""
+
+    def handle(self, event: Event) -> bool:
+        """Sees every event before the parts do. Returns whether the event was for the role alone."""
+
+    async def answer(self, request: int, message: m.Message, default: DefaultAnswer) -> m.Message | None:
+        """Answers a client's request, or leaves it to ``default``. Raises :class:`~dcnr.errors.DCNRError` to refuse it."""
+
+    def may_preempt(self, replica: m.ServingState) -> bool:
+        """Whether a PNode would end this replica to make room for one that this orchestrator places."""
+
+    def response_contradicted(self, contradiction: Contradiction) -> Sha256:
+        """Acts on an audit that has contradicted an inference response. Returns the id of the evidence; '' = nobody was accused."""
