@@ -16,7 +16,8 @@ from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.membership.invite import Invite
 from dcnr.roles import pnode as app
-from dcnr.roles.orchestrator import _on_lan, run_orchestrator
+from dcnr.roles.orchestrator import run_orchestrator
+from dcnr.roles.orchestrator_process import _on_lan
 from dcnr.roles.process import listen_on
 from dcnr.runtime.driver import Driver
 from dcnr.runtime.tensors import CountedTable, NumpyBackend

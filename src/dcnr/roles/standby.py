@@ -21,7 +21,9 @@ from dcnr.roles import flat_memory
 from dcnr.roles.client import TOOLKIT, NumpyDataClient
 from dcnr.roles.gateway import serve_gateway
 from dcnr.roles.joining import open_community
-from dcnr.roles.orchestrator import OrchestratorOptions, serve_store
+from dcnr.roles.orchestrator_options import OrchestratorOptions
+from dcnr.roles.orchestrator_process import OrchestratorProcess
+from dcnr.roles.orchestrator_wiring import default_commands_address
 from dcnr.roles.process import end_process, process_in
 from dcnr.roles.standby_process import MAPPED, StandbyOptions, StandbyProcess
 from dcnr.roles.state import STANDBY_COMMANDS
@@ -52,7 +54,7 @@ class _Lifetime:
 
     def __init__(self, options: StandbyOptions, folder: HomeFolder, sink: EventSink, listener: socket.socket) -> None:
         self._options, self._folder, self._sink, self._listener = options, folder, sink, listener
-        self._commands = f"127.0.0.1:{0 if is_local(options.listen) else options.listen.rpartition(':')[2]}"
+        self._commands = default_commands_address(options.listen)
         self._listening, self._is_store, self._stopping = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def run(self) -> int:
@@ -66,8 +68,9 @@ class _Lifetime:
                 community, addresses = await self._named()
                 if has_taken_over(community.charters, key):
                     return await self._as_store(mirror, community)
-                standby = StandbyProcess(options, folder, community, address_of(options.gateway.listen, self._listener))
-                code = await standby.run(mirror, addresses, self._commands, self._sink, self._listens)
+                http = address_of(options.gateway.listen, self._listener)
+                standby = StandbyProcess(options, folder, self._sink, community, http)
+                code = await standby.run(mirror, addresses, self._commands, self._listens)
                 if not standby.restarts:
                     return code
                 if folder.peer not in community.standbys and not has_taken_over(community.charters, key):
@@ -157,7 +160,7 @@ class _Lifetime:
         )
         delivery = asyncio.create_task(self._deliver(mirror))
         try:
-            return await serve_store(orchestrator, self._folder, self._sink, listens)
+            return await OrchestratorProcess(orchestrator, self._folder, self._sink, was_standby=True).run(listens)
         finally:
             delivery.cancel()
 

@@ -6,8 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
-import secrets
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,18 +20,14 @@ from dcnr.machine import AddressesChanged, Event
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.invite import Invite
 from dcnr.membership.reachability import PortMapping, ReachabilityVerdict, is_ip, join_address, parse_near
-from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.standby.copy_age import AGE
 from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.protocol import messages as m
 from dcnr.roles.gateway import GatewayOptions
-from dcnr.roles.joining import presence, read_exclusions
-from dcnr.roles.orchestrator import complete_status
-from dcnr.roles.process import announce_ready, listen_on, seed_of, stop_on_signals
-from dcnr.runtime.driver import Driver, Ports
+from dcnr.roles.joining import read_exclusions
+from dcnr.roles.orchestrator_wiring import OrchestratorWiring
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import EventSink, Store
-from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.store.standby import history
 from dcnr.store.standby.calls import StandbyCalls
 from dcnr.store.standby.downloads import Disk, Downloads
@@ -49,8 +44,6 @@ from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.link import BandwidthLimits
 from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.grpc.reach import Reach
-from dcnr.transport.grpc.relay import Relay
-from dcnr.transport.grpc.transport import refuses
 from dcnr.transport.port_mapping import PortMapper
 
 if TYPE_CHECKING:
@@ -103,12 +96,15 @@ class StandbyProcess:
     role: StandbyRole
     follower: Follower
 
-    def __init__(self, options: StandbyOptions, folder: HomeFolder, community: Community, http: str) -> None:
+    def __init__(
+        self, options: StandbyOptions, folder: HomeFolder, sink: EventSink, community: Community, http: str
+    ) -> None:
         self._options, self._folder, self._community, self._http = options, folder, community, http
         self._security = Security(
             signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate
         )
-        self._driver = Driver(CountedTable(NumpyBackend()), LIMITS)
+        self._wiring = OrchestratorWiring(folder, sink)
+        self._driver = self._wiring.driver
         self._pace = BandwidthLimits(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
         self._disk = Disk(
             mirror=folder.path / "store",
@@ -127,10 +123,10 @@ class StandbyProcess:
         self.tell = options.tell
 
     async def run(
-        self, mirror: Store, addresses: tuple[str, ...], commands: str, sink: EventSink, listens: Callable[[str], None]
+        self, mirror: Store, addresses: tuple[str, ...], commands: str, listens: Callable[[str], None]
     ) -> int:
         """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
-        folder, driver, community, secret = self._folder, self._driver, self._community, secrets.token_bytes(32)
+        folder, wiring, driver, community = self._folder, self._wiring, self._driver, self._community
         source, served = await history.open_mirror(mirror), ServedMirror(mirror)
         await served.open()
         await read_exclusions(mirror, community)
@@ -147,55 +143,35 @@ class StandbyProcess:
             unix_s=clock.unix_s,
         )
         takeover = Takeover(follower, community, folder.key.key.hex(), self.restart)
-        self.hub = hub = await listen_on(
-            [self._options.listen],
-            folder,
-            "orchestrator",
-            driver,
+        self.hub = hub = await wiring.listen(
+            self._options.listen,
             StandbyCalls(machine=driver.clients, follower=follower, takeover=takeover),
-            DataService(_PacedReads(served, self._pace.up), secret, clock.monotonic),
+            DataService(_PacedReads(served, self._pace.up), wiring.secret, clock.monotonic),
             security=self._security,
             commands=commands,
             pace=self._pace,
-            relay=Relay(LIMITS, self._pace),
         )
         self.role = StandbyRole(saved_age=folder.load(AGE), copy_of="" if source is None else source.stores[-1])
-        machine = OrchestratorMachine(
-            role=self.role,
-            peer=folder.peer,
-            incarnation=folder.incarnation,
-            addresses=hub.descriptor.addresses,
-            secret=secret,
-            limits=LIMITS,
-            seed=seed_of(folder),
-            wall_clock=lambda _: clock.unix_s(),
-            store=mirror.url,
-            community=community,
-            signer=folder.key,
-            presence=presence(self._security, folder),
-        )
+        wiring.make_machine(self.role, served)
         self._own = hub.descriptor.addresses[0]
-        hub.dial_back.relays, hub.tunnels.orchestrator = machine.relays, self._relay_address
+        hub.tunnels.orchestrator = self._relay_address
         self._security.check_available = self._check_available
-        scraped: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
         if self._options.metrics is not None:
-            from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
-
-            measured = OrchestratorMetrics(machine, sink, mirror, None, lambda: (follower.state(), *follower.others()))
-            sink, scraped = measured.counters, self._options.metrics.serving(measured.collect)
-        stop_on_signals(driver)
+            wiring.measure(self._options.metrics, mirror, None, lambda: (follower.state(), *follower.others()))
         listens(hub.commands)
-        announce_ready(hub)
-        ports = Ports(links=hub, home=folder, sink=sink, check_frame=machine.check_frame, store=served, refuses=refuses)
+        return await wiring.run_machine(self._background())
+
+    @contextlib.asynccontextmanager
+    async def _background(self) -> AsyncIterator[None]:
+        """Runs the tasks beside the state machine during the block. The failure of one ends the block."""
         mapper = PortMapper()
-        async with scraped, asyncio.TaskGroup() as group:
-            works = [follower.run(), self._watch(), *self._reaching(mapper)]
+        async with asyncio.TaskGroup() as group:
+            works = [self.follower.run(), self._watch(), *self._reaching(mapper)]
             tasks = [group.create_task(work) for work in works]
-            code = await driver.run(machine, replace(ports, complete=complete_status))
+            yield
             for task in tasks:
                 task.cancel()
         await mapper.close()
-        return code
 
     def _check_available(self, call: str) -> None:
         if call in _WHILE_FRESH and self.follower.link is None and (reason := self.role.stale):

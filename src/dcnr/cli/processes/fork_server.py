@@ -39,6 +39,7 @@ _ORCHESTRATOR = (
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.placement.search",
     "dcnr.roles.orchestrator",
+    "dcnr.roles.orchestrator_process",
 )
 _PNODE = (
     "dcnr.transport.grpc.data_client",

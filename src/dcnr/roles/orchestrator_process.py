@@ -1,0 +1,288 @@
+"""The wiring of an orchestrator that writes the store: opens the store, its mirror and its community, and runs the state machine."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib.util
+import logging
+import os
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
+from functools import partial
+
+from dcnr.config import LIMITS
+from dcnr.data.remote.tables import RemoteTables
+from dcnr.dataservice.service import DataService
+from dcnr.errors import NotFound, Unavailable
+from dcnr.inference.numpy_sampler import SamplingExecutor
+from dcnr.membership.reachability import is_private, join_address
+from dcnr.orchestrator.ownership.leases import last_start, lease_key
+from dcnr.orchestrator.phase import ENDED
+from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.primary import PrimaryRole
+from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
+from dcnr.roles import last_store
+from dcnr.roles.joining import found_or_find, has_charter, record_of
+from dcnr.roles.orchestrator_options import OrchestratorOptions
+from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
+from dcnr.roles.process import (
+    open_sources,
+    supervised,
+)
+from dcnr.roles.state import client_key
+from dcnr.runtime.ports import ClientCalls, EventSink, Store
+from dcnr.runtime.shared_store import SharedStore
+from dcnr.runtime.store_space import SpaceWatch
+from dcnr.runtime.worker import ThreadWorker
+from dcnr.session.dataset import shard_key
+from dcnr.session.lineage import Lineage
+from dcnr.store.mirror import starting
+from dcnr.store.mirror.mirror import Mirror
+from dcnr.store.opening import mirror_url, open_other, open_store
+from dcnr.store.standby.reports import Standbys, WithStandbys
+from dcnr.system import clock
+from dcnr.system.addresses import is_local
+from dcnr.system.home import HomeFolder
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.port_mapping import PortMapper
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _OpenedStore:
+    """A store that this process may write, with what was read from it at the start."""
+
+    plain: Store
+    shared: Store
+    """The store as the state machine and the data service use it, in which sessions share the weights of releases."""
+    lineage: Lineage
+    mirror: Mirror | None
+    security: Security | None
+    """This orchestrator's credentials in the store's community; ``None`` = there is none."""
+
+
+class OrchestratorProcess:
+    """The components of an orchestrator that writes the store. ``was_standby``: the store was this process's mirror until it took over."""
+
+    def __init__(
+        self, options: OrchestratorOptions, folder: HomeFolder, sink: EventSink, *, was_standby: bool = False
+    ) -> None:
+        self._options, self._folder, self._was_standby = options, folder, was_standby
+        self._wiring = OrchestratorWiring(folder, sink)
+        self._driver = self._wiring.driver
+        self._mapper = PortMapper()
+
+    async def run(self, listens: Callable[[str], None] = lambda commands: None) -> int:
+        """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
+        options, wiring = self._options, self._wiring
+        store = await self._open_store()
+        standbys = None
+        if store.security is not None:
+            standbys = Standbys(store.plain, store.security.community, LIMITS, self._driver.post)
+        calls = self._client_calls(store, standbys)
+        hub = await self._listen(store, calls)
+        listens(hub.commands)
+        if not supervised():
+            options.ready(hub.commands or hub.descriptor.addresses[0])
+        wiring.make_machine(PrimaryRole(), store.shared, store.lineage)
+        if isinstance(calls, WithStandbys):
+            calls.ready = lambda: wiring.machine.ready
+        if options.metrics is not None:
+            wiring.measure(options.metrics, store.plain, store.mirror, standbys.states if standbys else None)
+        sampler = ThreadWorker(SamplingExecutor(self._driver.table))
+        return await wiring.run_machine(self._background(store, standbys), workers=(sampler,), plan=solve)
+
+    # --- the store ------------------------------------------------------------------------------------------
+
+    async def _open_store(self) -> _OpenedStore:
+        """Opens the store with its community and its mirror. Raises :class:`~dcnr.errors.Refused` if another store has replaced it."""
+        options, folder = self._options, self._folder
+        store_url = options.store or str(options.home / "store")
+        target = None if options.mirror is None else mirror_url(options.mirror, store_url)
+        plain = await open_store(store_url, os.environ)
+        open_mirror = partial(open_other, os.environ)
+        sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
+        if target is None:
+            await last_store.refuse_if_replaced(folder, plain)
+        shared = SharedStore(SpaceWatch(plain, self._driver.post))
+        await self._skip_known_incarnations(shared)
+        security = await self._open_community(shared)
+        lineage, mirror = await starting.begin(
+            plain,
+            target,
+            sure=sure and not (security and security.community.standbys),  # One of them may have taken over.
+            was_standby=self._was_standby,
+            peer=folder.peer,
+            open=open_mirror,
+            limits=LIMITS,
+            post=self._driver.post,
+            unix_s=clock.unix_s,
+            tell=partial(logger.warning, "store: %s"),
+        )
+        await last_store.remember(folder, plain, lineage)
+        return _OpenedStore(plain=plain, shared=shared, lineage=lineage, mirror=mirror, security=security)
+
+    async def _skip_known_incarnations(self, store: Store) -> None:
+        """Makes this start's incarnation newer than the one in its lease, even if the home was restored from a backup."""
+        folder = self._folder
+        with contextlib.suppress(NotFound):
+            known = last_start(await store.get(lease_key(folder.peer)))
+            if known >= folder.incarnation.boot:
+                logger.warning("this home was restored from a backup: start %d of it is known", known)
+                folder.continue_above(known)
+
+    async def _open_community(self, store: Store) -> Security | None:
+        """Reads or founds the store's community, and returns this orchestrator's credentials; ``None`` = it runs without a community."""
+        options, folder = self._options, self._folder
+        if options.insecure:
+            return None
+        requested = options.charters or options.commands or not is_local(options.listen)
+        if not requested and not await has_charter(store):
+            return None
+        community = await found_or_find(store, folder, client_key(), options.charters)
+        return Security(signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate)
+
+    # --- the services ---------------------------------------------------------------------------------------
+
+    def _client_calls(self, store: _OpenedStore, standbys: Standbys | None) -> ClientCalls:
+        """Returns the state machine's handler of client calls, wrapped by those for the mirror and the standbys."""
+        calls: ClientCalls = self._driver.clients
+        if store.mirror is not None:
+            calls = _WithMirror(calls, store.mirror)
+        if standbys is not None:
+            calls = WithStandbys(
+                calls=calls,
+                standbys=standbys,
+                store=store.plain,
+                stores=store.lineage.stores,
+                nonce=self._folder.incarnation.nonce,
+                limits=LIMITS,
+            )
+        return calls
+
+    def _data_service(self, store: Store) -> DataService:
+        sources = open_sources(self._options.data_from)
+        tables = RemoteTables(
+            sources.read, lambda sha256: store.get(shard_key(sha256)), self._folder.path / "tables", LIMITS
+        )
+        return DataService(
+            store,
+            self._wiring.secret,
+            clock.monotonic,
+            unfinished=partial(_unfinished, self._driver.clients),
+            tables=tables,
+            refused=self._driver.post,
+        )
+
+    async def _listen(self, store: _OpenedStore, calls: ClientCalls) -> LinkHub:
+        """Starts the server, and with ``upnp`` maps its port at the router."""
+        options, security = self._options, store.security
+        commands = ""
+        if security is not None:
+            commands = options.commands or default_commands_address(options.listen)
+        data = self._data_service(store.shared)
+        hub = await self._wiring.listen(options.listen, calls, data, security=security, commands=commands)
+        if options.upnp:
+            assert security is not None
+            hub.descriptor = replace(hub.descriptor, addresses=await _outer_addresses(hub, self._mapper))
+            security.record = record_of(security, hub.descriptor)
+        return hub
+
+    @contextlib.asynccontextmanager
+    async def _background(self, store: _OpenedStore, standbys: Standbys | None) -> AsyncIterator[None]:
+        """Runs the tasks beside the state machine during the block."""
+        async with (
+            _on_lan(store.security, self._wiring.hub),
+            self._mapper.renewed(),
+            _copying(store.mirror),
+            _watching(standbys),
+        ):
+            yield
+
+
+@dataclass(frozen=True, slots=True)
+class _WithMirror:
+    """Wraps an orchestrator's handler of client calls, to add the state of the store's mirror to its ``Status`` replies."""
+
+    calls: ClientCalls
+    mirror: Mirror
+
+    async def call(self, message: Message, *, local: bool = False) -> Message:
+        reply = await self.calls.call(message, local=local)
+        if isinstance(message, GetStatus) and isinstance(reply, Status):
+            state = await self.mirror.caught_up(message.mirrored) if message.mirrored else self.mirror.state()
+            return replace(reply, mirror=(state,))
+        return reply
+
+    def stream(self, message: Message) -> AsyncIterator[Message]:
+        return self.calls.stream(message)
+
+
+@contextlib.asynccontextmanager
+async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
+    """Replicates the store to the mirror during the block, and gives it a moment to catch up at the end."""
+    if mirror is None:
+        yield
+        return
+    task = asyncio.create_task(mirror.run())
+    task.add_done_callback(lambda done: done.cancelled() or done.result())  # A bug is logged at once.
+    try:
+        yield
+        if not task.done() and not mirror.state().problem:
+            await asyncio.gather(*map(mirror.caught_up, ("community", "work", "people")))
+    finally:
+        task.cancel()
+
+
+@contextlib.asynccontextmanager
+async def _watching(standbys: Standbys | None) -> AsyncIterator[None]:
+    """Tells the state machine of the community's standbys during the block."""
+    task = asyncio.create_task(asyncio.sleep(0) if standbys is None else standbys.run())
+    task.add_done_callback(lambda done: done.cancelled() or done.result())
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
+async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:
+    """Maps the orchestrator's port at the router, and returns its addresses with the router's public one added."""
+    addresses = hub.descriptor.addresses
+    local = next((address for address in addresses if is_private(address) and "[" not in address), None)
+    if local is None:
+        logger.warning("--upnp has no effect: this machine has no IPv4 address in a local network")
+        return addresses
+    host, _, port = local.rpartition(":")
+    mapping = await mapper.map(host, int(port))
+    if not mapping.host:
+        logger.warning(
+            "the router does not let others in: %s. Forward port %s to %s in its settings", mapping.reason, port, host
+        )
+        return addresses
+    outer = join_address(mapping.host, mapping.port)
+    # The first machine outside needs this address to join, so nobody can have confirmed it.
+    logger.info("invites also name the router's address %s, which nobody outside has tried yet", outer)
+    return *addresses, outer
+
+
+def _on_lan(security: Security | None, hub: LinkHub) -> contextlib.AbstractAsyncContextManager[None]:
+    """Returns a context that announces the community on the local network."""
+    if security is None or is_local(hub.listen):
+        return contextlib.nullcontext()
+    # Whoever finds a closed community needs an invite anyway, so its orchestrator does not ask for the library.
+    if not security.community.charter.open and importlib.util.find_spec("zeroconf") is None:
+        return contextlib.nullcontext()
+    from dcnr.transport.lan import announced
+
+    return announced(security.community.id, security.community.charter.name, hub.descriptor.addresses)
+
+
+async def _unfinished(calls: ClientCalls, dataset: str) -> list[str]:
+    """Unfinished sessions that read ``dataset``, in the order of their creation."""
+    reply = await calls.call(SessionQuery())
+    if not isinstance(reply, SessionList):
+        raise Unavailable(f"could not find out which sessions read dataset {dataset[:12]}: {reply}")
+    return [s.session for s in reply.sessions if s.dataset == dataset and s.state not in ENDED]

@@ -1,0 +1,158 @@
+"""The wiring that the store's orchestrator and a standby share: server, state machine, metrics, signals and driver."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import psutil
+
+from dcnr.config import LIMITS
+from dcnr.dataservice.service import DataService
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.orchestrator.role import Role
+from dcnr.protocol.messages import Message, StandbyState, Status
+from dcnr.roles.joining import presence
+from dcnr.roles.process import (
+    announce_ready,
+    listen_on,
+    seed_of,
+    stop_on_signals,
+)
+from dcnr.runtime.driver import Driver, Ports
+from dcnr.runtime.ports import ClientCalls, EventSink, Store
+from dcnr.runtime.tensors import CountedTable, NumpyBackend
+from dcnr.runtime.worker import ThreadWorker
+from dcnr.session.lineage import Lineage
+from dcnr.store.mirror.mirror import Mirror
+from dcnr.system import clock
+from dcnr.system.addresses import is_local
+from dcnr.system.home import HomeFolder
+from dcnr.transport.grpc.credentials import Security
+from dcnr.transport.grpc.link import BandwidthLimits
+from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.relay import Relay
+from dcnr.transport.grpc.transport import refuses
+
+if TYPE_CHECKING:
+    from dcnr.roles.metrics.endpoint import MetricsEndpoint
+
+_SECRET_BYTES = 32
+
+
+class OrchestratorWiring:
+    """Connects one orchestrator state machine with its I/O. Call :meth:`listen`, :meth:`make_machine`, optionally :meth:`measure`, and then
+    :meth:`run_machine`."""
+
+    hub: LinkHub
+    machine: OrchestratorMachine
+
+    def __init__(self, folder: HomeFolder, sink: EventSink) -> None:
+        self._folder, self._sink = folder, sink
+        self.driver = Driver(CountedTable(NumpyBackend()), LIMITS)
+        self.secret = secrets.token_bytes(_SECRET_BYTES)
+        """The key with which the state machine signs data tokens, and the data service checks them."""
+        self._metrics_server: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+
+    async def listen(
+        self,
+        address: str,
+        calls: ClientCalls,
+        data: DataService,
+        *,
+        security: Security | None,
+        commands: str,
+        pace: BandwidthLimits | None = None,
+    ) -> LinkHub:
+        """Starts the server with its relay. ``security``: ``None`` = there is no community. ``commands``: the address for commands on this
+        machine. Raises :class:`~dcnr.errors.AddressInUse`."""
+        self._security = security
+        self.hub = await listen_on(
+            [address],
+            self._folder,
+            "orchestrator",
+            self.driver,
+            calls,
+            data,
+            security=security,
+            commands=commands,
+            pace=pace,
+            relay=Relay(LIMITS, pace),
+        )
+        return self.hub
+
+    def make_machine(self, role: Role, store: Store, lineage: Lineage | None = None) -> None:
+        """Makes the state machine, with the addresses that the server has now."""
+        folder, security = self._folder, self._security
+        self._store = store
+        self.machine = OrchestratorMachine(
+            role=role,
+            peer=folder.peer,
+            incarnation=folder.incarnation,
+            addresses=self.hub.descriptor.addresses,
+            secret=self.secret,
+            limits=LIMITS,
+            seed=seed_of(folder),
+            wall_clock=lambda _: clock.unix_s(),
+            store=store.url,
+            lineage=lineage,
+            community=None if security is None else security.community,
+            signer=None if security is None else folder.key,
+            presence=None if security is None else presence(security, folder),
+        )
+        self.hub.dial_back.relays = self.machine.relays
+
+    def measure(
+        self,
+        endpoint: MetricsEndpoint,
+        store: Store,
+        mirror: Mirror | None,
+        standbys: Callable[[], Sequence[StandbyState]] | None,
+    ) -> None:
+        """Serves Prometheus metrics while the machine runs. ``store`` must not be wrapped, or its disk is not measured."""
+        from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
+
+        metrics = OrchestratorMetrics(self.machine, self._sink, store, mirror, standbys)
+        self._sink = metrics.counters
+        self._metrics_server = endpoint.serving(metrics.collect)
+
+    async def run_machine(
+        self,
+        background: contextlib.AbstractAsyncContextManager[None],
+        *,
+        workers: Sequence[ThreadWorker] = (),
+        plan: Callable[[Any], Any] | None = None,
+    ) -> int:
+        """Runs the state machine inside ``background`` until shutdown, and returns the exit code. ``workers`` and ``plan``: as in
+        :class:`~dcnr.runtime.driver.Ports`."""
+        ports = Ports(
+            links=self.hub,
+            home=self._folder,
+            sink=self._sink,
+            check_frame=self.machine.check_frame,
+            complete=_complete_status,
+            store=self._store,
+            refuses=refuses,
+            workers=workers,
+            plan=plan,
+        )
+        stop_on_signals(self.driver)
+        announce_ready(self.hub)
+        async with self._metrics_server, background:
+            return await self.driver.run(self.machine, ports)
+
+
+def default_commands_address(listen: str) -> str:
+    """The loopback address for commands: with the port of ``listen``, or with any free one if ``listen`` is on loopback itself."""
+    port = "0" if is_local(listen) else listen.rpartition(":")[2]
+    return f"127.0.0.1:{port}"
+
+
+def _complete_status(message: Message) -> Message:
+    """Adds the process's resident memory and its wall clock to a ``Status``."""
+    if not isinstance(message, Status):
+        return message
+    return replace(message, resident_bytes=psutil.Process().memory_info().rss, unix_s=clock.unix_s())
