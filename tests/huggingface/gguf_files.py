@@ -7,8 +7,8 @@ import subprocess
 import gguf
 import numpy as np
 
-from dcnr.huggingface.gguf_reader import read_header
-from dcnr.huggingface.gguf_sources import local_part
+from dcnr.huggingface.gguf.reader import read_header
+from dcnr.huggingface.gguf.sources import local_part
 from tests import llama_cpp
 from tests.huggingface.test_gguf import Weights
 

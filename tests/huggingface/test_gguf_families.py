@@ -18,9 +18,10 @@ import torch
 
 import dcnr
 from dcnr.errors import InvalidData, InvalidNetwork
-from dcnr.huggingface import gguf_file, gguf_import
-from dcnr.huggingface.gguf_reader import read_header
-from dcnr.huggingface.gguf_sources import local_part
+from dcnr.huggingface.gguf import file as gguf_file
+from dcnr.huggingface.gguf import importing as gguf_import
+from dcnr.huggingface.gguf.reader import read_header
+from dcnr.huggingface.gguf.sources import local_part
 from dcnr.huggingface.wrappers import text_config
 from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder

@@ -10,8 +10,9 @@ from safetensors.numpy import load
 
 import dcnr
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
-from dcnr.huggingface import gguf_import, gguf_reader
 from dcnr.huggingface.decoder import Rope
+from dcnr.huggingface.gguf import importing as gguf_import
+from dcnr.huggingface.gguf import reader as gguf_reader
 from dcnr.huggingface.recognition import described
 from dcnr.model.analysis import analyse
 from dcnr.model.tensor_types import is_quantized, without_tensor_types

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from dcnr.errors import InvalidData
-from dcnr.huggingface import gguf_reader
-from dcnr.huggingface.gguf_reader import read_header
-from dcnr.huggingface.gguf_sources import Part, local_part
+from dcnr.huggingface.gguf import reader as gguf_reader
+from dcnr.huggingface.gguf.reader import read_header
+from dcnr.huggingface.gguf.sources import Part, local_part
 
 pytestmark = pytest.mark.portable
 

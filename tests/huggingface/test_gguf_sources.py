@@ -11,9 +11,9 @@ from huggingface_hub import constants
 
 import dcnr
 from dcnr.errors import InvalidData, InvalidNetwork, Unavailable, UnknownName, UsageError
-from dcnr.huggingface import gguf_reader
 from dcnr.huggingface import hub as hub_client
-from dcnr.huggingface.gguf_variants import choose
+from dcnr.huggingface.gguf import reader as gguf_reader
+from dcnr.huggingface.gguf.variants import choose
 from dcnr.planning.inputs import planned_model
 from dcnr.roles import model_sources
 from tests import hub_server, llama_cpp

@@ -11,9 +11,9 @@ import dcnr
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import UsageError
-from dcnr.huggingface.gguf_import import read_gguf
-from dcnr.huggingface.gguf_sources import on_disk
-from dcnr.huggingface.gguf_tokenizer_table import BYTES
+from dcnr.huggingface.gguf.importing import read_gguf
+from dcnr.huggingface.gguf.sources import on_disk
+from dcnr.huggingface.gguf.tokenizer_table import BYTES
 from dcnr.inference.chat.output import reasoning_markers
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import no_template_warning

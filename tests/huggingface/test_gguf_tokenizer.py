@@ -18,12 +18,12 @@ from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import InvalidData, InvalidNetwork
-from dcnr.huggingface import gguf_tokenizer
-from dcnr.huggingface.gguf_reader import read_header
-from dcnr.huggingface.gguf_sources import local_part
-from dcnr.huggingface.gguf_text import GgufText
-from dcnr.huggingface.gguf_tokenizer import read_text
-from dcnr.huggingface.gguf_tokenizer_table import BYTES, GEMMA4_MARKUP, PRE_TOKENIZERS
+from dcnr.huggingface.gguf import tokenizer as gguf_tokenizer
+from dcnr.huggingface.gguf.reader import read_header
+from dcnr.huggingface.gguf.sources import local_part
+from dcnr.huggingface.gguf.text import GgufText
+from dcnr.huggingface.gguf.tokenizer import read_text
+from dcnr.huggingface.gguf.tokenizer_table import BYTES, GEMMA4_MARKUP, PRE_TOKENIZERS
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.inference.chat.rendering import render
 from dcnr.session.release import TOKENIZER_CONFIG

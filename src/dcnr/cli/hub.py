@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.huggingface.hub import OnHub
     from dcnr.roles.model_sources import Source
     from dcnr.session.release import ReleaseInfo
@@ -66,7 +66,7 @@ def import_hf(
     Before a download, it shows the size, the license, and whether the model fits the connected PNodes.
     """
     from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
     from dcnr.session.release import check_release_name
 
@@ -108,7 +108,7 @@ def import_gguf(
 
     The tokenizer and the chat template come from the file. A model that is not supported is refused before its download.
     """
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
     from dcnr.session.release import check_release_name
 
@@ -137,7 +137,7 @@ def from_source(
 ) -> ReleaseInfo:
     """Imports a model or a LoRA adapter, from a folder, from the hub or from a GGUF file."""
     from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
 
     if isinstance(source, GgufSource):
         return _from_gguf(net, source, name=name, context=context, context_most=context_most, yes=yes)
@@ -152,7 +152,7 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT, *
     """Resolves ``target`` to the name of a model, session or release on the network. A GGUF file, a model of Ollama or an unknown name of
     the hub is imported first, with a context length of at most ``context_most``. A download needs a confirmation unless ``yes``.
     ``full_training``: all weights are to be trained, so a GGUF model is refused before its import."""
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.model.tensor_types import NEEDS_LORA
     from dcnr.roles.model_sources import outside_network
 
@@ -229,7 +229,7 @@ def _from_gguf(
     """Imports a GGUF model, unless a release has the same file, tokenizer and chat template. ``template`` replaces that of the file.
     ``keep_outdated``: any release of the file will do. A download needs a confirmation unless ``yes``."""
     from dcnr.huggingface import hub
-    from dcnr.huggingface.gguf_import import read_gguf
+    from dcnr.huggingface.gguf.importing import read_gguf
 
     model = read_gguf(source, context=context, context_most=context_most, chat_template=template)
     origin = source.origin()

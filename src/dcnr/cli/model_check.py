@@ -81,7 +81,7 @@ def _folder(source: str, revision: str, yes: bool) -> Path:
     """Returns the folder of a model. That of a hub model is downloaded first, after a confirmation unless ``yes``."""
     from dcnr.huggingface import hub, read_definition
     from dcnr.huggingface.adapters import is_adapter
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
 
     try:

@@ -2,8 +2,7 @@
 
 Start at :mod:`.importing` and :mod:`.exporting`. :mod:`.families` is the table of the supported architectures, :mod:`.decoder` builds their
 graph, :mod:`.recognition` matches a graph against it, :mod:`.hub` downloads models, and :mod:`.adapters` reads and writes the LoRA
-adapters of ``peft``. :mod:`.gguf_file`, :mod:`.gguf_text` and :mod:`.modelfile` export for llama.cpp and Ollama, and
-:mod:`.gguf_import` reads their files.
+adapters of ``peft``. :mod:`.gguf` reads and writes the files of llama.cpp and Ollama.
 """
 
 from dcnr.huggingface.exporting import write_pretrained

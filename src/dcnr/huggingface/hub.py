@@ -25,7 +25,7 @@ from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownNam
 from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf_variants import LATEST, choose, is_gguf_name, model_files, variants_of
+from dcnr.huggingface.gguf.variants import LATEST, choose, is_gguf_name, model_files, variants_of
 from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shards
 from dcnr.installation import extra_command

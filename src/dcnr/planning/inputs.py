@@ -14,7 +14,7 @@ from dcnr.client.ports import ReadOptions
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UnknownName, Unreachable, UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_sources import GgufSource
+from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.importing import ModelDescription, read_description
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import load_analysed
@@ -84,7 +84,7 @@ def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) ->
 def _published(source: hub.OnHub | GgufSource) -> PlannedModel:
     model: ModelDescription
     if isinstance(source, GgufSource):
-        from dcnr.huggingface.gguf_import import read_gguf
+        from dcnr.huggingface.gguf.importing import read_gguf
 
         model = read_gguf(source)
     elif source.is_adapter:

@@ -11,9 +11,9 @@ from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf_sources import GgufSource, is_gguf_file, on_disk, on_hub
-from dcnr.huggingface.gguf_variants import LATEST, choice_remarks, is_gguf_name, model_files
-from dcnr.huggingface.ollama_store import in_ollama, ollama_manifests
+from dcnr.huggingface.gguf.ollama_store import in_ollama, ollama_manifests
+from dcnr.huggingface.gguf.sources import GgufSource, is_gguf_file, on_disk, on_hub
+from dcnr.huggingface.gguf.variants import LATEST, choice_remarks, is_gguf_name, model_files
 from dcnr.huggingface.small_files import file_in
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dcnr.client.ports import Progress
     from dcnr.huggingface import Folder
     from dcnr.huggingface.adapters import AdapterFolder
-    from dcnr.huggingface.gguf_import import GgufImport
+    from dcnr.huggingface.gguf.importing import GgufImport
 
 
 def pretrained(
@@ -39,12 +39,12 @@ def pretrained(
     """
     from dcnr.huggingface import hub, read_definition, read_pretrained
     from dcnr.huggingface.adapters import is_adapter, read_adapter
-    from dcnr.huggingface.gguf_sources import GgufSource
+    from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.roles.model_sources import locate, resolved
 
     found = resolved(locate(source, revision))
     if isinstance(found, GgufSource):
-        from dcnr.huggingface.gguf_import import read_gguf
+        from dcnr.huggingface.gguf.importing import read_gguf
 
         return read_gguf(found, context=context).fetched(on_progress)
     if is_adapter(found, context):
@@ -99,8 +99,8 @@ def save_gguf(
     Raises :class:`~dcnr.errors.InvalidNetwork` or :class:`~dcnr.errors.InvalidData` with what llama.cpp cannot represent, and ``OSError``.
     Existing files are then unchanged.
     """
-    from dcnr.huggingface.gguf_file import GgufModel
-    from dcnr.huggingface.gguf_text import GgufText
+    from dcnr.huggingface.gguf.file import GgufModel
+    from dcnr.huggingface.gguf.text import GgufText
     from dcnr.runtime.durable import remove, replacing
 
     model = GgufModel(analyse(weights.definition), dtype or "f16")

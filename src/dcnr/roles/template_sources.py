@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from dcnr.errors import UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_import import imported_template
-from dcnr.huggingface.gguf_sources import GgufSource
-from dcnr.huggingface.modelfile import render_probes, shows_question
+from dcnr.huggingface.gguf.importing import imported_template
+from dcnr.huggingface.gguf.modelfile import render_probes, shows_question
+from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_bytes, read_json, read_template, template_in
 from dcnr.roles.model_sources import is_published, outside_network
 

@@ -117,7 +117,7 @@ class BatchedBenchEngine:
 
 
 def _write_model(path: Path, model: BenchModel) -> None:
-    from dcnr.huggingface.gguf_file import GgufModel
+    from dcnr.huggingface.gguf.file import GgufModel
 
     def parameters(vnode: str) -> dict[str, Any]:
         prefix = f"{vnode}."

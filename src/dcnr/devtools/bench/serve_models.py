@@ -89,8 +89,8 @@ def model_folder(name: str) -> Path:
 
 
 def open_gguf(file: Path) -> BenchModel:
-    from dcnr.huggingface.gguf_import import read_gguf  # These need the package gguf, unlike the other benchmarks.
-    from dcnr.huggingface.gguf_sources import on_disk
+    from dcnr.huggingface.gguf.importing import read_gguf  # These need the package gguf, unlike the other benchmarks.
+    from dcnr.huggingface.gguf.sources import on_disk
 
     return BenchModel({}, read_gguf(on_disk(file)).fetched(), file)
 

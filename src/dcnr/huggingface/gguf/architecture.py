@@ -12,7 +12,7 @@ from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
 from dcnr.huggingface.families import FAMILIES
 from dcnr.huggingface.family import FULL, SLIDING, Family
 from dcnr.huggingface.fields import THETA, ConfigFields, one_of, positive, refusal
-from dcnr.huggingface.gguf_layout import (
+from dcnr.huggingface.gguf.layout import (
     KEYS,
     ROPE_FACTORS,
     frequencies,
@@ -21,7 +21,7 @@ from dcnr.huggingface.gguf_layout import (
     rope_factors,
     score_size,
 )
-from dcnr.huggingface.gguf_reader import GgufTensor, Header
+from dcnr.huggingface.gguf.reader import GgufTensor, Header
 from dcnr.huggingface.wrappers import unsupported_part
 from dcnr.model.node_type import LLAMA3_ROTATIONS
 

@@ -18,7 +18,7 @@ from gguf import GGUFValueType
 
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
-from dcnr.huggingface.gguf_sources import MAGIC, Part
+from dcnr.huggingface.gguf.sources import MAGIC, Part
 from dcnr.huggingface.weight_files import Array
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.runtime.gguf_blocks import scales_of

@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from dcnr.errors import InvalidData
-from dcnr.huggingface.gguf_sources import GgufSource, local_part
+from dcnr.huggingface.gguf.sources import GgufSource, local_part
 from dcnr.huggingface.small_files import read_json
 
 _LAYOUTS = ("manifests-v2", "manifests")

@@ -17,7 +17,7 @@ from gguf import TokenType
 
 from dcnr.config import LIMITS
 from dcnr.errors import InvalidData
-from dcnr.huggingface import gguf_tokenizer_table as table
+from dcnr.huggingface.gguf import tokenizer_table as table
 from dcnr.huggingface.named_templates import merged_templates
 from dcnr.huggingface.tokenizer_classes import SENTENCEPIECE_DECODER, SPACE, STRIP_SPACE
 from dcnr.inference.chat.templates import PLAIN

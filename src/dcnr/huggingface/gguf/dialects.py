@@ -9,8 +9,8 @@ from typing import Any
 
 from dcnr.huggingface.families import GLOBAL_THETA
 from dcnr.huggingface.fields import THETA
-from dcnr.huggingface.gguf_reader import GgufTensor, Header
-from dcnr.huggingface.gguf_tokenizer_table import GEMMA4
+from dcnr.huggingface.gguf.reader import GgufTensor, Header
+from dcnr.huggingface.gguf.tokenizer_table import GEMMA4
 
 _OTHER_MODELS = ("v.", "mm.", "a.", "mtp.", "model.vision_tower.")
 """Prefixes of the tensors for vision, audio and multi-token prediction in Ollama's own files."""

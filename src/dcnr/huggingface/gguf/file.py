@@ -1,4 +1,4 @@
-"""Writes a decoder or its LoRA adapter as a GGUF file for llama.cpp. :mod:`.gguf_text` has the metadata about text."""
+"""Writes a decoder or its LoRA adapter as a GGUF file for llama.cpp. :mod:`.text` has the metadata about text."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import numpy as np
 from dcnr.errors import InvalidData
 from dcnr.huggingface.adapters import adapted_tensors
 from dcnr.huggingface.exporting import file_tensors, match_family
-from dcnr.huggingface.gguf_hyperparameters import (
+from dcnr.huggingface.gguf.hyperparameters import (
     GEMMA3_PERIOD,
     Metadata,
     checked,
@@ -24,7 +24,7 @@ from dcnr.huggingface.gguf_hyperparameters import (
     refusal,
     score_scale,
 )
-from dcnr.huggingface.gguf_layout import ROPE_FACTORS, gguf_tensors, is_matrix, rope_factors
+from dcnr.huggingface.gguf.layout import ROPE_FACTORS, gguf_tensors, is_matrix, rope_factors
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId

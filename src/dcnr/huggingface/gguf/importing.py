@@ -16,15 +16,15 @@ import numpy as np
 from dcnr.errors import InvalidData, InvalidNetwork
 from dcnr.huggingface import hub
 from dcnr.huggingface.fields import CONFIG, one_of
-from dcnr.huggingface.gguf_architecture import config_fields, family_in, read_decoder
-from dcnr.huggingface.gguf_dialects import text_model, unmerged
-from dcnr.huggingface.gguf_layout import gguf_tensors, is_matrix, unread_tensors
-from dcnr.huggingface.gguf_reader import GgufTensor, read_header
-from dcnr.huggingface.gguf_sources import GgufSource, on_hub
-from dcnr.huggingface.gguf_tokenizer import TextParts, file_template, read_text
+from dcnr.huggingface.gguf.architecture import config_fields, family_in, read_decoder
+from dcnr.huggingface.gguf.dialects import text_model, unmerged
+from dcnr.huggingface.gguf.layout import gguf_tensors, is_matrix, unread_tensors
+from dcnr.huggingface.gguf.reader import GgufTensor, read_header
+from dcnr.huggingface.gguf.sources import GgufSource, on_hub
+from dcnr.huggingface.gguf.tokenizer import TextParts, file_template, read_text
+from dcnr.huggingface.gguf.usual_templates import usual_format
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
 from dcnr.huggingface.tensor_map import TensorMap
-from dcnr.huggingface.usual_templates import usual_format
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId, sha256_of
 from dcnr.inference.chat.templates import PLAIN
@@ -142,7 +142,7 @@ def read_gguf(
     source: GgufSource, *, context: int | None = None, context_most: int = CONTEXT, chat_template: str | None = None
 ) -> GgufImport:
     """Reads all that a GGUF model's header says, which needs no download. ``chat_template`` replaces that of the file; '' = none. Other
-    arguments and errors: as :func:`~.importing.read_pretrained`."""
+    arguments and errors: as :func:`~dcnr.huggingface.importing.read_pretrained`."""
     header = text_model(read_header(source.parts))
     metadata, where = header.metadata, str(source.place.get("ollama", source.parts[0].name))
     with _about(where):

@@ -14,8 +14,9 @@ import tokenizers
 from gguf import TokenType
 
 from dcnr.errors import UsageError
-from dcnr.huggingface.gguf_hyperparameters import Metadata, refusal
-from dcnr.huggingface.gguf_tokenizer_table import (
+from dcnr.huggingface.gguf.hyperparameters import Metadata, refusal
+from dcnr.huggingface.gguf.modelfile import modelfile, render_probes
+from dcnr.huggingface.gguf.tokenizer_table import (
     BYTES,
     END_KEYS,
     GEMMA4,
@@ -25,7 +26,6 @@ from dcnr.huggingface.gguf_tokenizer_table import (
     end_names,
     missing_byte,
 )
-from dcnr.huggingface.modelfile import modelfile, render_probes
 from dcnr.huggingface.tokenizer_classes import SPACE
 from dcnr.huggingface.tokenizer_files import exported, token_ids
 from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS

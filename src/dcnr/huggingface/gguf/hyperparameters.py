@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.errors import InvalidNetwork
 from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, usual_scale
 from dcnr.huggingface.family import SLIDING, Family, layer_kinds
-from dcnr.huggingface.gguf_layout import has_usual_kv_sources, own_keys, score_size
+from dcnr.huggingface.gguf.layout import has_usual_kv_sources, own_keys, score_size
 
 Metadata = dict[str, Any]
 """Key-value pairs of a GGUF header."""

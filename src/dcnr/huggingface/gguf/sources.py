@@ -13,7 +13,7 @@ from pathlib import Path
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.gguf_variants import (
+from dcnr.huggingface.gguf.variants import (
     DEFAULT,
     choice_remarks,
     choose,
