@@ -9,7 +9,7 @@ import stat
 
 import pytest
 
-from dcnr.runtime import durable
+from dcnr.platform import durable
 
 _flock, _fsync = fcntl.flock, os.fsync
 

@@ -5,9 +5,9 @@ import zlib
 import numpy as np
 
 from dcnr.model.analysis import analyse
+from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
-from dcnr.runtime.gguf_blocks import dequantize
 from dcnr.session.state_format import encode_header
 
 QUANTIZED = [name for name, kind in TENSOR_TYPES.items() if kind.quantized]

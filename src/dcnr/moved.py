@@ -34,6 +34,13 @@ MOVED = {
     "dcnr.huggingface.ollama_store": "dcnr.huggingface.gguf.ollama_store",
     "dcnr.huggingface.usual_templates": "dcnr.huggingface.gguf.usual_templates",
     "dcnr.network": "dcnr.model",
+    "dcnr.runtime.children": "dcnr.platform.children",
+    "dcnr.runtime.durable": "dcnr.platform.durable",
+    "dcnr.runtime.gguf_blocks": "dcnr.model.gguf_blocks",
+    "dcnr.runtime.keywords": "dcnr.keywords",
+    "dcnr.runtime.machine_name": "dcnr.platform.machine_name",
+    "dcnr.runtime.process_start": "dcnr.platform.process_start",
+    "dcnr.runtime.terminal": "dcnr.platform.terminal",
     "dcnr.wiring": "dcnr.roles.client",
 }
 """Former name of a module or package, to its current name. Submodules follow their package."""

@@ -38,8 +38,8 @@ from dcnr.devtools.faults.chaos_plan import (
 from dcnr.devtools.faults.chaos_report import FaultOutcome, Report
 from dcnr.devtools.faults.chaos_run import FaultInjector, fault_injector, read_processes
 from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.platform.process_start import start_of
 from dcnr.roles import client as wiring
-from dcnr.runtime.process_start import start_of
 from dcnr.runtime.switch import Switch, cut
 from dcnr.session.events import Finished, Placed, SessionEvent, StepDone
 from dcnr.trust.recomputation import RecomputationVerdict

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from dcnr.client import description, progress
-from dcnr.client.progress import progress_bar, session_bar
+from dcnr.client.progress import session_bar
+from dcnr.platform.progress_bar import progress_bar
 from dcnr.session.events import Finished, StepDone, Waiting
 
 

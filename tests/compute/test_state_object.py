@@ -13,7 +13,7 @@ from dcnr.compute.state_object import StateObject
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.runtime.durable import PIECE_BYTES, pieces
+from dcnr.platform.durable import PIECE_BYTES, pieces
 from dcnr.session.recipe import Recipe
 from tests.compute.test_state import OPTIMIZERS
 from tests.numerics.networks import gpt

@@ -23,7 +23,7 @@ from typing import IO, Any
 
 import pytest
 
-from dcnr.runtime.children import ChildProcess
+from dcnr.platform.children import ChildProcess
 from dcnr.runtime.forks import FORK_SERVERS
 from tests.e2e.inside import enter
 

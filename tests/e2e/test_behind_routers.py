@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.runtime.children import ChildProcess
+from dcnr.platform.children import ChildProcess
 from dcnr.runtime.forks import ORCHESTRATOR, PNODE
 from tests.e2e.namespaces import Host, Internet, require_namespaces
 from tests.sources import ROOT

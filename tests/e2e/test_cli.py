@@ -19,8 +19,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from dcnr.cli.main import app
+from dcnr.platform.terminal import strip_controls
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
-from dcnr.runtime.terminal import strip_controls
 from tests.system.event_files import points
 
 STEPS = 12

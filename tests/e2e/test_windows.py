@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.runtime.durable import portable_name
+from dcnr.platform.durable import portable_name
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.test_frozen import assert_bits_of_the_oracle, audits
 from tests.e2e.test_inference import ENDLESS as TALKER

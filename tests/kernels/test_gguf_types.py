@@ -15,9 +15,9 @@ from dcnr.kernels.gguf_self_test import KNOWN_ANSWERS, KernelCalls, known_answer
 from dcnr.kernels.matrix import Typed
 from dcnr.kernels.packing import pack
 from dcnr.kernels.program import Program
+from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.model.weight_formats import GGUF_FORMAT
-from dcnr.runtime.gguf_blocks import dequantize
 from tests.aarch64 import ROOT, aarch64_python
 from tests.gguf_types import QUANTIZED, random_blocks, random_bytes
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, guarded, noise, poisoned

@@ -18,8 +18,7 @@ from dcnr.cli.parsing import read_invite
 from dcnr.errors import AlreadyExists, NotFound, StoreError, Unavailable, UsageError
 from dcnr.ids import sha256_of
 from dcnr.membership.invite import Invite
-from dcnr.platform import files
-from dcnr.runtime import durable
+from dcnr.platform import durable, files
 from dcnr.runtime.keys import open_api_keys, open_key, open_secret
 from dcnr.store.folder import FolderStore
 from dcnr.store.opening import folder_of, mirror_url

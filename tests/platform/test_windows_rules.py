@@ -16,8 +16,7 @@ from dcnr.errors import AlreadyExists, NotFound, StoreUnavailable, Unavailable
 from dcnr.huggingface import hub_cache
 from dcnr.ids import sha256_of
 from dcnr.kernels.packing import CacheFile, load_matrices
-from dcnr.platform import files
-from dcnr.runtime import durable
+from dcnr.platform import durable, files
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.pieces import Piece

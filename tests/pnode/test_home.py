@@ -15,9 +15,9 @@ import pytest
 from dcnr.config import LIMITS, Limits
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId, Sha256, shared
 from dcnr.machine import Discard, Evict, HomeScanned, LinkUp, MemoryOffered, ScanHome, Settle
+from dcnr.platform.durable import replacing
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.runtime.durable import replacing
 from dcnr.system.home import HomeFolder
 from dcnr.system.home_cleanup import clear
 from tests.pnode.lab import BOOT, OTHER, SESSION, Lab, tickets

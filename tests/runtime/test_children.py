@@ -7,7 +7,7 @@ import sys
 import psutil
 import pytest
 
-from dcnr.runtime import children
+from dcnr.platform import children
 
 STARTS = {
     "frames": "pipes = child.open_pipes(); print('noise', flush=True); pipes.out.write(b'1\\n'); pipes.out.flush(); hang()",

@@ -73,6 +73,7 @@ from dcnr.machine import (
     Upload,
     Uploaded,
 )
+from dcnr.platform.durable import Content
 from dcnr.protocol.messages import (
     Controlled,
     Descriptor,
@@ -86,7 +87,6 @@ from dcnr.protocol.messages import (
     Status,
 )
 from dcnr.runtime.driver import EXIT_BUG, Driver, Ports
-from dcnr.runtime.ports import Content
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.runtime.worker import ThreadWorker
 from dcnr.system.home import HomeFolder

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.platform import files
-from dcnr.runtime import durable
+from dcnr.platform import durable, files
 from tests import file_systems
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from dcnr.platform.children import ChildProcess
 from dcnr.platform.forks import NUMBER
-from dcnr.runtime.children import ChildProcess
 from dcnr.runtime.forks import ORCHESTRATOR, PNODE, ForkServers, _key, can_fork
 from dcnr.runtime.supervisor import LocalNetwork
 

@@ -6,11 +6,11 @@ import socket
 import subprocess
 import sys
 
-from dcnr.runtime.machine_name import alias
+from dcnr.platform.machine_name import alias
 
 
 def test_all_processes_of_a_machine_have_the_same_one() -> None:
-    script = "from dcnr.runtime.machine_name import alias; print(alias())"
+    script = "from dcnr.platform.machine_name import alias; print(alias())"
     other = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert other.stdout.strip() == alias()
 

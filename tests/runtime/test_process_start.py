@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
-from dcnr.runtime.process_start import is_start_of, start_of
+from dcnr.platform.process_start import is_start_of, start_of
 
 
 @pytest.fixture

@@ -23,8 +23,8 @@ from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
+from dcnr.platform.children import start_async
 from dcnr.protocol import messages as m
-from dcnr.runtime.children import start_async
 from dcnr.runtime.keys import verify
 from dcnr.session.dataset import tokenizer_key
 from dcnr.system.home import HomeFolder

@@ -17,7 +17,7 @@ import pytest
 from dcnr.cli.up import is_free
 from dcnr.devtools.faults.chaos_run import read_processes
 from dcnr.errors import Unavailable
-from dcnr.runtime.process_start import is_start_of
+from dcnr.platform.process_start import is_start_of
 from dcnr.runtime.restarting import Restarter, Restarts
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
 from tests.children import children_running

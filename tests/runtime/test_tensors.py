@@ -3,7 +3,8 @@ import threading
 import numpy as np
 import pytest
 
-from dcnr.runtime.tensors import CountedTable, NumpyBackend, as_array
+from dcnr.arrays import as_array
+from dcnr.runtime.tensors import CountedTable, NumpyBackend
 
 
 def test_a_value_lives_until_its_last_count_is_given_back() -> None:

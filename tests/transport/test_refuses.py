@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from dcnr.runtime.machine_name import alias
+from dcnr.platform.machine_name import alias
 from dcnr.transport.grpc.transport import refuses
 
 HERE = socket.gethostname()

@@ -35,6 +35,7 @@ from dcnr.errors import (
     VersionMismatch,
 )
 from dcnr.ids import DatasetId, PeerId, SessionId, Sha256
+from dcnr.platform.durable import remove
 from dcnr.protocol.messages import (
     Capabilities,
     CreateNetwork,
@@ -54,7 +55,6 @@ from dcnr.protocol.messages import (
     ReleaseList,
     RowsRef,
 )
-from dcnr.runtime.durable import remove
 from dcnr.runtime.ports import ColumnData
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.transport.grpc.client import OrchestratorClient

@@ -24,8 +24,8 @@ from dcnr.cli.show.standbys import FOUNDER_ADVICE
 from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
+from dcnr.platform.durable import replace_durably
 from dcnr.roles.state import state_folder
-from dcnr.runtime.durable import replace_durably
 from dcnr.system.addresses import parse_names
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.platform.durable import lock, open_file, read_file, remove, replace_whole
 from dcnr.roles.state import STANDBY_COMMANDS, joined_home, standby_home, state_folder
-from dcnr.runtime.durable import lock, open_file, read_file, remove, replace_whole
 from dcnr.system.addresses import parse_hosts
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class UpNote:
     pid: int
     home: Path
     started: str | float
-    """Start time of the process, which detects a reused process id (:func:`~dcnr.runtime.process_start.is_start_of`)."""
+    """Start time of the process, which detects a reused process id (:func:`~dcnr.platform.process_start.is_start_of`)."""
 
 
 def running_networks() -> list[UpNote]:
@@ -58,7 +58,7 @@ def _running(note: Any) -> UpNote | None:
     """Parses one record of the file of running networks; ``None`` if it is malformed, or its process was killed and left it behind."""
     import psutil
 
-    from dcnr.runtime.process_start import is_start_of
+    from dcnr.platform.process_start import is_start_of
 
     try:
         started = note.get("process_started", note.get("process_created"))
@@ -71,7 +71,7 @@ def _running(note: Any) -> UpNote | None:
 
 def leave_note(address: str, home: Path) -> None:
     """Record this process's orchestrator for the other commands, as long as the process runs. '' = it is starting."""
-    from dcnr.runtime.process_start import start_of
+    from dcnr.platform.process_start import start_of
 
     _file().parent.mkdir(parents=True, exist_ok=True)
     _record(UpNote(address=address, pid=os.getpid(), home=home.resolve(), started=start_of(os.getpid())))

@@ -17,7 +17,7 @@ from dcnr.cli.export import whole_folder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import print_json, print_table, warn
 from dcnr.errors import InvalidData, UsageError
-from dcnr.runtime.terminal import escape_controls
+from dcnr.platform.terminal import escape_controls
 
 if TYPE_CHECKING:
     from dcnr.people.examples import RatedExample

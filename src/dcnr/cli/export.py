@@ -22,7 +22,7 @@ from dcnr.cli.show.output import print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 from dcnr.installation import extra_command
-from dcnr.runtime.durable import remove, replacing
+from dcnr.platform.durable import remove, replacing
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Weights
@@ -75,9 +75,9 @@ def export(
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
     """Writes weights to a safetensors file, one VNode in memory at a time, and returns the dominant dtype. A partial file is removed."""
+    from dcnr.arrays import widened
     from dcnr.model.analysis import analyse
     from dcnr.roles.pretrained import reading
-    from dcnr.runtime.tensors import widened
     from dcnr.session.state_format import NAMES, encode_header
 
     nodes = analyse(weights.definition).vnodes

@@ -17,7 +17,7 @@ from dcnr.cli.parsing import parse_columns, read_model
 from dcnr.cli.show.output import print_json, say
 from dcnr.cli.show.predictions import predictions
 from dcnr.errors import UsageError
-from dcnr.runtime.durable import replacing
+from dcnr.platform.durable import replacing
 
 SHOWN_ROWS = 10
 """Number of rows whose predicted labels are printed; ``--json`` prints all."""

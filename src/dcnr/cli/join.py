@@ -25,8 +25,8 @@ from dcnr.errors import LOCAL_NETWORK_PRIVACY, Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.membership.invite import Invite
 from dcnr.platform import processes
+from dcnr.platform.durable import remove
 from dcnr.roles.state import joined_home
-from dcnr.runtime.durable import remove
 from dcnr.system.addresses import host_of, is_local, parse_listen
 from dcnr.system.home_lock import user_of
 

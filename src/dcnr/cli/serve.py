@@ -23,8 +23,8 @@ from dcnr.cli.layers import precedence
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import AddressInUse, UsageError
+from dcnr.platform.durable import portable_name
 from dcnr.roles.state import state_folder
-from dcnr.runtime.durable import portable_name
 from dcnr.system.addresses import parse_listen
 
 if TYPE_CHECKING:

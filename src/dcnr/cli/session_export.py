@@ -20,7 +20,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import NetworkOption, SessionArgument
 from dcnr.cli.show.output import warn
 from dcnr.errors import SessionFailed, Unavailable
-from dcnr.runtime.durable import replace_whole
+from dcnr.platform.durable import replace_whole
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

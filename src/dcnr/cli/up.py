@@ -32,8 +32,8 @@ from dcnr.cli.show.output import say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.platform import machine, processes
+from dcnr.platform.durable import sync_folder
 from dcnr.roles.state import state_folder
-from dcnr.runtime.durable import sync_folder
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 
 if TYPE_CHECKING:

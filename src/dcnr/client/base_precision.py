@@ -11,8 +11,8 @@ from dcnr.model.int8_base import is_light, why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
+from dcnr.platform.machine_name import alias
 from dcnr.protocol.messages import NodeInfo, Status
-from dcnr.runtime.machine_name import alias
 from dcnr.session.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 
 _OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"

@@ -21,13 +21,13 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.installation import has_torch
+from dcnr.keywords import method_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
 from dcnr.model.tensor_types import check_frozen
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
-from dcnr.runtime.keywords import method_of
 from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.columns import Choice, Wanted

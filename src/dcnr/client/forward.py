@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from dcnr.arrays import as_array
 from dcnr.client.requests import Requests
 from dcnr.config import Limits
 from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, ProtocolError, UsageError
@@ -18,7 +19,6 @@ from dcnr.model.node_type import DTYPE_BYTES, TensorSpec
 from dcnr.model.types import nearest
 from dcnr.protocol.messages import Forward, Forwarded, InlineTensor
 from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly, standard
-from dcnr.runtime.tensors import as_array
 from dcnr.session.columns import converts
 from dcnr.session.dataset import Column
 

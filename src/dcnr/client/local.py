@@ -8,7 +8,7 @@ from typing import Any
 
 from dcnr.client.blocking import Client
 from dcnr.client.ports import Toolkit
-from dcnr.client.progress import Update, progress_bar
+from dcnr.platform.progress_bar import Update, progress_bar
 from dcnr.runtime.supervisor import Child, LocalNetwork
 
 

@@ -104,7 +104,7 @@ class AsyncWeights:
             yield await self.read(vnode)
 
     async def _merged(self, vnode: VNodeId) -> dict[str, Array]:
-        from dcnr.runtime.gguf_blocks import dequantize
+        from dcnr.model.gguf_blocks import dequantize
 
         arrays = _arrays(await self.load(vnode))
         for spec in filter(is_quantized, self._trained.vnodes[vnode].parameters):
@@ -128,7 +128,7 @@ class AsyncWeights:
 
 def _widened(arrays: Mapping[str, Array]) -> dict[str, Array]:
     """Converts the arrays of 16 bits to float32."""
-    from dcnr.runtime.tensors import widened
+    from dcnr.arrays import widened
 
     return {name: widened(array) if array.itemsize == 2 else array for name, array in arrays.items()}
 
@@ -138,7 +138,7 @@ def _arrays(data: bytes) -> dict[str, Array]:
     # Only here, because every command loads this module, and numpy takes long to load.
     from safetensors import deserialize
 
-    from dcnr.runtime.tensors import as_array
+    from dcnr.arrays import as_array
 
     # The optimizer's state may be twice as large as the weights, and is not copied.
     begin, first = weights_only(data[:HEADER_BYTES_MOST])

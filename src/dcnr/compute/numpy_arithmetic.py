@@ -12,12 +12,12 @@ from typing import Final
 
 import numpy as np
 
+from dcnr.arrays import as_array
 from dcnr.compute import philox
 from dcnr.compute.tensors import Array
 from dcnr.compute.update_rules import UpdateRule
 from dcnr.ids import VNodeId
 from dcnr.model.node_type import ParameterSpec
-from dcnr.runtime.tensors import as_array
 from dcnr.session.recipe import Optimizer
 
 _NEWTON_SCHULZ: Final = 3.4445, -4.7750, 2.0315

@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from dcnr.arrays import as_array
 from dcnr.compute.arithmetic import Arithmetic
 from dcnr.compute.tensors import Tensor, dtype_name, view
+from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.tensor_types import is_quantized
 from dcnr.platform import memory
-from dcnr.runtime.gguf_blocks import dequantize
-from dcnr.runtime.tensors import as_array
 from dcnr.session import state_format
 from dcnr.session.state_format import ITEM_BYTES, NAMES
 
@@ -38,7 +38,7 @@ def opening(
 
 
 class StateObject:
-    """A copy-on-write safetensors serialization of tensors (a :class:`dcnr.runtime.ports.Content`).
+    """A copy-on-write safetensors serialization of tensors (a :class:`dcnr.platform.durable.Content`).
 
     It shares the tensors' memory until :meth:`detach` copies them. One thread may read it while another one detaches it.
     """

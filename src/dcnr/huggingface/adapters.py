@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 from safetensors.numpy import save
 
+from dcnr.arrays import widened
 from dcnr.errors import InvalidData, InvalidNetwork, UnknownName, UsageError
 from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, AdapterConfig, read_adapter_config
@@ -45,7 +46,6 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
-from dcnr.runtime.tensors import widened
 from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG, Release, derived_origin
 
 _PREFIX = "base_model.model."

@@ -31,8 +31,8 @@ from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shard
 from dcnr.installation import extra_command
 from dcnr.model.memory import mb
 from dcnr.platform import files
+from dcnr.platform.durable import lock, remove
 from dcnr.platform.shell import quote
-from dcnr.runtime.durable import lock, remove
 
 _NAME_CHARACTERS = 150
 """Bound on the length of a path inside a repository's folder, which holds a hash and a file name."""

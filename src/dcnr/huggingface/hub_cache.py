@@ -17,7 +17,7 @@ from pathlib import Path
 
 from dcnr.errors import UnknownName, UsageError
 from dcnr.huggingface.small_files import some
-from dcnr.runtime.durable import replace_whole, replacing
+from dcnr.platform.durable import replace_whole, replacing
 
 COMMIT = re.compile(r"[0-9a-f]{40}")
 MAIN = "main"

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from dcnr.arrays import widened
 from dcnr.huggingface.weight_files import DTYPES, Array
 from dcnr.ids import VNodeId
 from dcnr.model.network import VNodeInfo
-from dcnr.runtime.tensors import widened
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,12 +17,12 @@ import numpy as np
 from numpy.typing import NDArray
 from safetensors import SafetensorError, safe_open
 
+from dcnr.arrays import widened
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
 from dcnr.huggingface.wrappers import is_text_tensor
 from dcnr.platform import files
-from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header, header_end, read_header
 
 Array = NDArray[Any]

@@ -6,11 +6,11 @@ from typing import Any
 
 import numpy as np
 
+from dcnr.arrays import as_array
 from dcnr.errors import ComputeError
 from dcnr.orchestrator.inference.forward import Read
 from dcnr.orchestrator.inference.uncached_generation import Sample
 from dcnr.runtime.ports import TensorTable
-from dcnr.runtime.tensors import as_array
 
 
 class SamplingExecutor:

@@ -28,9 +28,10 @@ from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.serving_process import ServingProcess
 from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
+from dcnr.platform import children
 from dcnr.protocol.inference import NOT_SERVING
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
-from dcnr.runtime import children, frames
+from dcnr.runtime import frames
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog
 from dcnr.session.dataset import tokenizer_key

@@ -10,8 +10,8 @@ from typing import Any, Protocol
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
-from dcnr.platform import processes
-from dcnr.runtime import children, frames
+from dcnr.platform import children, processes
+from dcnr.runtime import frames
 from dcnr.runtime.watchdog import Watchdog, cpu_seconds
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from dcnr.arrays import widened
 from dcnr.ids import VNodeId
 from dcnr.kernels.matrix import Parameter, Typed
 from dcnr.kernels.packing import CacheFile, matrix_class
@@ -21,7 +22,6 @@ from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.runtime.ports import PACKED
-from dcnr.runtime.tensors import widened
 from dcnr.session import state_format
 
 Array = np.ndarray[Any, Any]

@@ -18,9 +18,9 @@ from dcnr.kernels.arithmetic import look_up, widen
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.language import F16, F32, I8, I16, I32, Array, Index, Value, concatenate, prefetch, target
 from dcnr.kernels.linear import PLANES
+from dcnr.model.gguf_blocks import Blocks
 from dcnr.model.tensor_types import TensorType
 from dcnr.model.weight_formats import PANEL
-from dcnr.runtime.gguf_blocks import Blocks
 
 ROWS: Final = PANEL // PLANES
 CHUNK: Final = 32

@@ -9,12 +9,12 @@ from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
+from dcnr.arrays import widened
 from dcnr.errors import ComputeError
 from dcnr.kernels import linear, linear_backward
 from dcnr.kernels.binding import Kernel, NDArray, blocks
+from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.weight_formats import GROUP, PANEL, WeightFormat
-from dcnr.runtime.gguf_blocks import dequantize
-from dcnr.runtime.tensors import widened
 
 Allocate = Callable[[tuple[int, ...], Any], NDArray]
 """Returns an array of a shape and dtype: new memory, or the next part of a mapped file."""

@@ -22,7 +22,7 @@ from dcnr.kernels.binding import NDArray, aligned
 from dcnr.kernels.matrix import Matrix, Parameter, tensor_type
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.platform import memory
-from dcnr.runtime.durable import remove, replacing
+from dcnr.platform.durable import remove, replacing
 
 logger = logging.getLogger(__name__)
 

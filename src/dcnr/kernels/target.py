@@ -13,7 +13,7 @@ from typing import Any, Final
 from dcnr.errors import Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.platform import files
-from dcnr.runtime.durable import replace_whole
+from dcnr.platform.durable import replace_whole
 
 NATIVE: Final = "native"
 _AVX2: Final = ("avx2", "fma", "f16c", "bmi", "bmi2", "lzcnt", "movbe")

@@ -1,4 +1,4 @@
-"""The start of a child process (:mod:`dcnr.runtime.children`): it reserves stdout for its parent, and ends with that parent.
+"""The start of a child process (:mod:`dcnr.platform.children`): it reserves stdout for its parent, and ends with that parent.
 
 This module imports little, so a child can report that the rest does not load.
 """

@@ -14,8 +14,8 @@ from typing import Any
 from dcnr.compute.environment import variables
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
+from dcnr.platform.children import ChildProcess
 from dcnr.platform.forks import can_fork
-from dcnr.runtime.children import ChildProcess
 from dcnr.runtime.forks import FORK_SERVERS, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 

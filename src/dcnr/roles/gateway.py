@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
+from dcnr.keywords import function_of
 from dcnr.platform import processes
 from dcnr.protocol import messages as m
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, report_ready, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of
-from dcnr.runtime.keywords import function_of
 from dcnr.system.addresses import is_local
 
 if TYPE_CHECKING:

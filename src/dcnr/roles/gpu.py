@@ -20,9 +20,10 @@ from dcnr.compute.gpu.faults import FAULTS
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.machine import Computed
+from dcnr.platform import children
+from dcnr.platform.durable import read_file, replacing
 from dcnr.roles.child import open_pipes
-from dcnr.runtime import children, frames
-from dcnr.runtime.durable import read_file, replacing
+from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
 
 logger = logging.getLogger("dcnr.roles.pnode")

@@ -19,7 +19,6 @@ from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
-from dcnr.runtime.durable import read_file, remove, replace_whole
 from dcnr.runtime.keys import open_key, verify
 from dcnr.runtime.ports import Store
 from dcnr.system.charter_files import open_envelope, seal

@@ -30,10 +30,11 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.network import Network, Segment
 from dcnr.model.rewrite import rewritten
+from dcnr.platform import children
 from dcnr.qlora.engine import accumulate
 from dcnr.roles.child import open_pipes
 from dcnr.roles.int8_training import chosen_engines
-from dcnr.runtime import children, frames
+from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
 from dcnr.runtime.watchdog import cpu_seconds
 from dcnr.runtime.worker import outcome

@@ -15,11 +15,12 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.inference.processes import ServingProcesses
+from dcnr.platform.durable import Content
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
 from dcnr.pnode.data_parallel.tasks import Microbatch
 from dcnr.protocol.messages import Ask, ListNodes, NodeList
-from dcnr.runtime.ports import Content, Executor, ObjectTransfer, TensorTable
+from dcnr.runtime.ports import Executor, ObjectTransfer, TensorTable
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.generated.messages_pb2 import Answered

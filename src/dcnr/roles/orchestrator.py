@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import NoReturn
 
 from dcnr.errors import UsageError
+from dcnr.keywords import function_of
 from dcnr.roles import flat_memory
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.process import (
     end_process,
     process_in,
 )
-from dcnr.runtime.keywords import function_of
 from dcnr.system.addresses import is_local
 
 

@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from dcnr.errors import UsageError
 from dcnr.installation import has_torch, require_torch, torch_command
+from dcnr.keywords import function_of
 from dcnr.membership.invite import Invite
 from dcnr.platform import allocator, processes
 from dcnr.protocol.messages import Capabilities
@@ -22,7 +23,6 @@ from dcnr.roles.gpu import check_device
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.roles.process import Restart, end_process, process_in, supervised
 from dcnr.roles.serving import KERNEL_CACHE
-from dcnr.runtime.keywords import function_of
 from dcnr.system.addresses import is_local
 from dcnr.system.home_cleanup import KERNELS
 

@@ -30,7 +30,8 @@ from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, 
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.model.weight_formats import GGUF_FORMAT
-from dcnr.platform import allocator, processes
+from dcnr.platform import allocator, children, processes
+from dcnr.platform.machine_name import alias
 from dcnr.pnode.activity import Activity, short_sentence
 from dcnr.pnode.audit.misbehaving import announced
 from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
@@ -50,9 +51,7 @@ from dcnr.roles.process import announce_ready, end_process, listen_on, open_sour
 from dcnr.roles.state import standby_home
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time
-from dcnr.runtime import children
 from dcnr.runtime.driver import Driver, Ports
-from dcnr.runtime.machine_name import alias
 from dcnr.runtime.ports import EventSink, ObjectTransfer
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.tensors import CountedTable

@@ -101,7 +101,7 @@ def save_gguf(
     """
     from dcnr.huggingface.gguf.file import GgufModel
     from dcnr.huggingface.gguf.text import GgufText
-    from dcnr.runtime.durable import remove, replacing
+    from dcnr.platform.durable import remove, replacing
 
     model = GgufModel(analyse(weights.definition), dtype or "f16")
     # llama.cpp changes the tokenizer of every model whose name contains "phi3".

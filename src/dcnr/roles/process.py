@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, NoReturn
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
 from dcnr.errors import AddressInUse
 from dcnr.platform import processes
+from dcnr.platform.children import command
 from dcnr.protocol.messages import Descriptor
 from dcnr.roles.child import end_with_parent
-from dcnr.runtime.children import command
 
 if TYPE_CHECKING:
     from dcnr.data.remote.buckets import Buckets

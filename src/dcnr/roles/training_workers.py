@@ -17,12 +17,12 @@ from dcnr.config import LIMITS
 from dcnr.installation import has_torch
 from dcnr.machine import Computed
 from dcnr.model.lora import INT8
+from dcnr.platform import children
+from dcnr.platform.durable import remove
 from dcnr.pnode.data_parallel import tasks
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles import gpu
 from dcnr.roles.pnode_options import PNodeOptions
-from dcnr.runtime import children
-from dcnr.runtime.durable import remove
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
 from dcnr.session.recipe import PORTABLE

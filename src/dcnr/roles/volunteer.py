@@ -16,10 +16,10 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.installation import pip_command, torch_command
 from dcnr.membership.names import invented
+from dcnr.platform.durable import remove
 from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
-from dcnr.runtime.durable import remove
 from dcnr.system import settings
 from dcnr.system.totals import Totals
 

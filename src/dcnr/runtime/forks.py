@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import IO, Any
 
 from dcnr.errors import Unavailable
+from dcnr.platform import children
+from dcnr.platform.children import NO_GRPC_FORK, ChildProcess
 from dcnr.platform.forks import NUMBER, Forked, can_fork
-from dcnr.runtime import children
-from dcnr.runtime.children import NO_GRPC_FORK, ChildProcess
 
 SERVER = "dcnr.cli.processes.fork_server"
 ORCHESTRATOR, PNODE, PORTABLE_PNODE = "orchestrator", "pnode", "portable-pnode"

@@ -22,7 +22,7 @@ from dcnr.ids import Sha256, sha256_of
 from dcnr.membership.identity import TLS_NAME
 from dcnr.model.file_encoding import decoded
 from dcnr.platform import files
-from dcnr.runtime.durable import open_file, read_file, remove, sync_folder
+from dcnr.platform.durable import open_file, read_file, remove, sync_folder
 
 _FROM = datetime.datetime(1970, 1, 1)
 _UNTIL = datetime.datetime(9999, 12, 31)

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
+from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 from dcnr.session.dataset import Column, Manifest
 from dcnr.session.pieces import Piece
@@ -78,14 +79,6 @@ class Executor(Protocol):
     """Runs one compute task (``dcnr.pnode.tasks``) on the calling thread."""
 
     def execute(self, task: Any) -> Any: ...
-
-
-class Content(Protocol):
-    """The bytes of an object, in memory or in a file."""
-
-    def __len__(self) -> int: ...
-
-    def __getitem__(self, part: slice, /) -> bytes: ...
 
 
 class OpenFile(Content, Protocol):

@@ -18,8 +18,8 @@ from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
 from dcnr.machine import Computed, ComputeFailed, Event
 from dcnr.platform import processes
+from dcnr.platform.children import ChildProcess
 from dcnr.runtime import frames
-from dcnr.runtime.children import ChildProcess
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 
 logger = logging.getLogger(__name__)

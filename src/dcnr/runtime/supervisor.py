@@ -24,10 +24,10 @@ from typing import IO, TYPE_CHECKING, ClassVar, Self
 from dcnr.errors import Unavailable
 from dcnr.membership.names import invented, readable
 from dcnr.platform import processes
-from dcnr.runtime.children import ChildProcess
-from dcnr.runtime.durable import remove, replace_whole
+from dcnr.platform.children import ChildProcess
+from dcnr.platform.durable import remove, replace_whole
+from dcnr.platform.process_start import start_of
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE, ORCHESTRATOR, computing
-from dcnr.runtime.process_start import start_of
 
 if TYPE_CHECKING:
     from dcnr.runtime.switch import Switch
@@ -55,7 +55,7 @@ class Child:
     started_at: float
     """Start time on the monotonic clock."""
     started: str
-    """Start time as the operating system records it, which detects a reused process id (:mod:`~dcnr.runtime.process_start`)."""
+    """Start time as the operating system records it, which detects a reused process id (:mod:`~dcnr.platform.process_start`)."""
     log_from: int = 0
     """Position in the log file, in bytes, where the output of this process starts."""
     log_read: int = 0

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 import threading
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -17,21 +16,6 @@ from dcnr.runtime.ports import TensorBackend
 
 _STORAGE_DTYPES = {"bfloat16": "uint16"}
 """numpy dtypes that hold the bits of dtypes which numpy lacks. An orchestrator never computes with them."""
-
-
-def widened(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-    """Convert an array to float32 without loss. An array of dtype ``uint16`` holds the bits of bfloat16, which numpy lacks."""
-    if array.dtype == np.uint16:
-        # bfloat16 is the upper half of the float32 with the same value.
-        return (array.astype(np.uint32) << 16).view(np.float32)
-    return array.astype(np.float32, copy=False)
-
-
-def as_array(data: bytes | bytearray | memoryview, dtype: str, shape: Sequence[int]) -> np.ndarray[Any, Any]:
-    """View a tensor's bytes as an array; ``bfloat16`` is converted to float32. Raises ``ValueError`` if they do not match ``shape``."""
-    if dtype == "bfloat16":
-        return widened(np.frombuffer(data, "<u2")).reshape(shape)
-    return np.frombuffer(data, np.dtype(dtype).newbyteorder("<")).reshape(shape)
 
 
 class NumpyBackend:

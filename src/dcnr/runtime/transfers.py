@@ -36,9 +36,9 @@ from dcnr.machine import (
     Uploaded,
     WeightsReserved,
 )
+from dcnr.platform.durable import Content, pieces
 from dcnr.protocol.messages import InlineTensor, RowsRef
-from dcnr.runtime.durable import pieces
-from dcnr.runtime.ports import Content, Home, ObjectTransfer, PieceReader
+from dcnr.runtime.ports import Home, ObjectTransfer, PieceReader
 from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable, trimmed_to

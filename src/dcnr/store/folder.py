@@ -29,7 +29,7 @@ from typing import BinaryIO, NoReturn, ParamSpec, TypeVar
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
 from dcnr.ids import AUDIT, Sha256
 from dcnr.platform import files
-from dcnr.runtime.durable import lock, open_file, remove, sync_folder, warn_unsupported
+from dcnr.platform.durable import lock, open_file, remove, sync_folder, warn_unsupported
 from dcnr.store.names import checked, full
 
 _P = ParamSpec("_P")

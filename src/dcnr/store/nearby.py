@@ -18,8 +18,9 @@ from dcnr.errors import AlreadyExists, DCNRError, UsageError
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.platform import files
+from dcnr.platform.durable import Content
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.ports import Content, ObjectTransfer
+from dcnr.runtime.ports import ObjectTransfer
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.log import object_key, record_key
 from dcnr.session.release import weights_key

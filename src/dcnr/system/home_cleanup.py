@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dcnr.ids import AUDIT, SHARED, is_sha256
-from dcnr.runtime.durable import TEMPORARY
+from dcnr.platform.durable import TEMPORARY
 
 KERNELS = "kernels"
 """Folder of a home with the machine code of compiled kernels, a few megabytes."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dcnr.errors import Unavailable
 from dcnr.platform import files
-from dcnr.runtime.durable import lock, open_file
+from dcnr.platform.durable import lock, open_file
 
 _PID_BYTES = 32
 """Bytes of the first line of a home folder's lock file, which has the process id. Older versions read nothing else."""
@@ -52,7 +52,7 @@ def _still_runs(process: int, file: int) -> bool:
     """Whether the process that wrote a lock file still runs. Its id may have been given to another one since."""
     import psutil
 
-    from dcnr.runtime.process_start import is_start_of
+    from dcnr.platform.process_start import is_start_of
 
     try:
         if started := files.read_at(file, 256, _PID_BYTES).decode(errors="replace").strip():
@@ -64,7 +64,7 @@ def _still_runs(process: int, file: int) -> bool:
 
 
 def lock_home(path: Path) -> int:
-    from dcnr.runtime.process_start import start_of
+    from dcnr.platform.process_start import start_of
 
     file = files.open_descriptor(path, os.O_RDWR | os.O_CREAT, private=True)
     try:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from dcnr.runtime.terminal import escape_controls
+from dcnr.platform.terminal import escape_controls
 from dcnr.system.home_cleanup import LOG, ROTATED_LOGS
 
 # structlog would load Rich and Pygments, 5 MB, for a renderer that is not used here. A module that is None cannot be imported.

@@ -14,8 +14,8 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.model.memory import mb
+from dcnr.platform.durable import read_file, replacing
 from dcnr.pnode.limits import DAY_MINUTES, DAYS, WEEK_MINUTES, Hours, VolunteerLimits
-from dcnr.runtime.durable import read_file, replacing
 from dcnr.system.sizes import parse_rate, parse_size_from
 
 SETTINGS = "join.json"

@@ -21,7 +21,7 @@ import psutil
 from dcnr.platform import processes
 
 if TYPE_CHECKING:
-    from dcnr.runtime.children import AsyncChild, ChildProcess
+    from dcnr.platform.children import AsyncChild, ChildProcess
 
 _Child = TypeVar("_Child", "ChildProcess", "AsyncChild")
 _TICK_S = 0.1

@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 
-from dcnr.runtime.durable import read_file, replace_durably
+from dcnr.platform.durable import read_file, replace_durably
 
 STATUS = "status.json"
 

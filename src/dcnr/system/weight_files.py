@@ -21,8 +21,8 @@ from dcnr.errors import DISK_LIMIT, CorruptObject
 from dcnr.ids import Sha256, is_sha256
 from dcnr.model.memory import mb
 from dcnr.platform import files
-from dcnr.runtime.durable import TEMPORARY, open_file, pieces, remove, replace_same, replacing
-from dcnr.runtime.ports import PACKED, Content
+from dcnr.platform.durable import TEMPORARY, Content, open_file, pieces, remove, replace_same, replacing
+from dcnr.runtime.ports import PACKED
 from dcnr.session.pieces import Piece
 from dcnr.system.home_cleanup import cached_files
 from dcnr.system.home_space import HomeSpace, on_disk

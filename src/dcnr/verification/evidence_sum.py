@@ -11,10 +11,9 @@ from dcnr.ids import SessionId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
+from dcnr.platform.durable import Content, pieces
 from dcnr.pnode.data_parallel import tasks
 from dcnr.protocol.ranges import microbatches
-from dcnr.runtime.durable import pieces
-from dcnr.runtime.ports import Content
 from dcnr.runtime.tensors import CountedTable
 from dcnr.session.record import Record
 from dcnr.trust.sums import GPU_CLASS, WrongSum, signable

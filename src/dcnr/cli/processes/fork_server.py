@@ -18,8 +18,8 @@ from dcnr.cli.main import exit_without_finalizing, parser
 from dcnr.compute.environment import measure_kernels, prepare, variables
 from dcnr.errors import DCNRError
 from dcnr.installation import has_torch
+from dcnr.platform.children import command
 from dcnr.platform.forks import serve
-from dcnr.runtime.children import command
 from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, PORTABLE_PNODE
 
 _EVERY_ROLE = (

@@ -12,8 +12,8 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.platform import files
+from dcnr.platform.durable import read_file, replacing
 from dcnr.roles.state import state_folder
-from dcnr.runtime.durable import read_file, replacing
 
 HOMES = {"join": "joined"} | {name: name for name in ("pnode", "orchestrator", "gateway", "standby", "up")}
 """The commands that can be services, each with the name of its default home in the state folder."""

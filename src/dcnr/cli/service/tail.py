@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.runtime.durable import read_file
+from dcnr.platform.durable import read_file
 
 
 def tail(file: Path, lines: int) -> Iterator[bytes]:

@@ -15,8 +15,8 @@ from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
 from dcnr.gateway.text_stream import TextChunk
 from dcnr.membership.names import invented
+from dcnr.platform.terminal import strip_controls
 from dcnr.protocol.inference import LENGTH
-from dcnr.runtime.terminal import strip_controls
 
 STOPPED = "stopped"
 """Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.inference`."""

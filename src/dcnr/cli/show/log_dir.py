@@ -12,7 +12,7 @@ from typing import Any
 
 from dcnr.client.description import Meter
 from dcnr.errors import InvalidData, ProtocolError, Unavailable
-from dcnr.runtime.durable import lock
+from dcnr.platform.durable import lock
 from dcnr.session.events import LAST_KINDS, Evaluated, Placed, SessionEvent, StepDone
 from dcnr.system.tensorboard import EventFile
 

@@ -15,7 +15,7 @@ import typer
 from dcnr.errors import DCNRError, UsageError
 from dcnr.installation import explaining_torch
 from dcnr.platform import processes
-from dcnr.runtime.terminal import escape_controls, strip_controls
+from dcnr.platform.terminal import escape_controls, strip_controls
 from dcnr.system.sizes import duration as duration
 from dcnr.system.sizes import size as size
 

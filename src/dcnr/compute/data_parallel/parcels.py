@@ -10,7 +10,8 @@ import numpy as np
 from dcnr.compute.state_object import StateObject
 from dcnr.compute.tensors import dtype_name, view
 from dcnr.ids import VNodeId
-from dcnr.runtime.ports import Content, Parcel
+from dcnr.platform.durable import Content
+from dcnr.runtime.ports import Parcel
 
 
 def packed(value: Any) -> Parcel:

@@ -25,7 +25,7 @@ from dcnr.compute.state import VNodeState, is_shared, layout
 from dcnr.compute.tensors import Tensor, view
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.runtime.ports import Content
+from dcnr.platform.durable import Content
 
 _Sums = dict[VNodeId, QuantizedGradients]
 

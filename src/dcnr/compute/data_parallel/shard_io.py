@@ -26,8 +26,9 @@ from dcnr.compute.state import is_shared, layout
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
 from dcnr.model.node_type import DTYPE_BYTES
+from dcnr.platform.durable import Content
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.runtime.ports import Content, Objects
+from dcnr.runtime.ports import Objects
 
 
 class ShardIO:

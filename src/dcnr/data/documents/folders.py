@@ -10,7 +10,7 @@ from pathlib import Path
 from dcnr.data.documents.passages import clean
 from dcnr.dataservice.file_kinds import is_of_program
 from dcnr.errors import InvalidData
-from dcnr.runtime.durable import read_file, replace_whole
+from dcnr.platform.durable import read_file, replace_whole
 
 
 class Origins:

@@ -13,8 +13,7 @@ from pathlib import Path, PurePosixPath
 from dcnr.data.documents.passages import clean
 from dcnr.errors import InvalidData, UsageError
 from dcnr.people.documents import DOCUMENT_BYTES, DocumentText
-from dcnr.platform import sandbox
-from dcnr.runtime import children
+from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
 _LIBRARIES = "pypdfium2", "docx", "lxml", "markdown_it", "charset_normalizer"

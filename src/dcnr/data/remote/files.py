@@ -23,7 +23,7 @@ from dcnr.dataservice.file_kinds import is_data, is_of_program
 from dcnr.errors import InvalidData, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.model.memory import mb
-from dcnr.runtime.durable import portable_name
+from dcnr.platform.durable import portable_name
 
 if TYPE_CHECKING:
     from dcnr.data.remote.buckets import Buckets

@@ -16,7 +16,7 @@ from threading import Lock
 from dcnr.config import LIMITS
 from dcnr.ids import Sha256, is_sha256
 from dcnr.platform import files
-from dcnr.runtime.durable import open_file, remove
+from dcnr.platform.durable import open_file, remove
 
 logger = logging.getLogger(__name__)
 _FULL = (errno.ENOSPC, errno.EDQUOT)

@@ -19,8 +19,8 @@ from dcnr.devtools.faults.chaos_report import FaultOutcome, Report, seconds
 from dcnr.devtools.faults.demo_run import BackgroundResult, EventQueue, SessionEnded
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.platform import processes
-from dcnr.runtime.durable import lock
-from dcnr.runtime.process_start import is_start_of
+from dcnr.platform.durable import lock
+from dcnr.platform.process_start import is_start_of
 from dcnr.runtime.supervisor import PROCESSES
 from dcnr.runtime.switch import cut
 from dcnr.session.events import CheckpointCommitted, Placed, SessionEvent
@@ -48,7 +48,7 @@ class Victim:
     name: str
     pid: int
     started: str | float
-    """Start time of the process, which tells it from a later one with the same id (:func:`~dcnr.runtime.process_start.is_start_of`)."""
+    """Start time of the process, which tells it from a later one with the same id (:func:`~dcnr.platform.process_start.is_start_of`)."""
     ready: bool
     home: str
     peer: str

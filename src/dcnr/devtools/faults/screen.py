@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import out, say, size
 from dcnr.client.description import Meter
-from dcnr.runtime.terminal import escape_controls
+from dcnr.platform.terminal import escape_controls
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -14,8 +14,8 @@ import psutil
 from dcnr.data.text.tokenizer import byte_tokenizer
 from dcnr.devtools.bench.serve_load import model, tiny
 from dcnr.errors import Unavailable
+from dcnr.platform import children
 from dcnr.roles.client import connect
-from dcnr.runtime import children
 from dcnr.runtime.keys import open_certificate
 
 MAIN = "dcnr.cli.main"

@@ -13,6 +13,7 @@ from typing import BinaryIO
 import gguf
 import numpy as np
 
+from dcnr.arrays import widened
 from dcnr.errors import InvalidData
 from dcnr.huggingface.adapters import adapted_tensors
 from dcnr.huggingface.exporting import file_tensors, match_family
@@ -30,7 +31,6 @@ from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
-from dcnr.runtime.tensors import widened
 
 _Type = gguf.GGMLQuantizationType
 _LARGEST = {_Type.F32: float(np.finfo(np.float32).max), _Type.F16: 65_504.0, _Type.Q8_0: 127 * 65_504.0}

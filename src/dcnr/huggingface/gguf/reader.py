@@ -16,13 +16,13 @@ import gguf
 import numpy as np
 from gguf import GGUFValueType
 
+from dcnr.arrays import widened
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.gguf.sources import MAGIC, Part
 from dcnr.huggingface.weight_files import Array
+from dcnr.model.gguf_blocks import scales_of
 from dcnr.model.tensor_types import TENSOR_TYPES
-from dcnr.runtime.gguf_blocks import scales_of
-from dcnr.runtime.tensors import widened
 
 HEADER_BYTES_MOST = 64 << 20
 """Limit for the size of a header. The largest vocabularies take a quarter of it."""

@@ -12,9 +12,8 @@ from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.chat.call_probe import PROBES, recognized
 from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.tools import CallFormat, reads_tools
-from dcnr.platform import sandbox
+from dcnr.platform import children, sandbox
 from dcnr.platform.shell import command_line
-from dcnr.runtime import children
 
 PLAIN = (
     "{% for message in messages %}"

@@ -13,8 +13,7 @@ from collections.abc import Iterator, Mapping
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, Unavailable
 from dcnr.inference.constraints.schemas import Schema, refusal
-from dcnr.platform import sandbox
-from dcnr.runtime import children
+from dcnr.platform import children, sandbox
 
 _QUICK_PROCESSES, _QUICK_SHARE = 4, 0.1
 """Number of grammars that are compiled at once, and their share of the CPU time. One that needs more is costly, and starts again in a

@@ -8,6 +8,7 @@ from typing import Final
 
 import numpy as np
 
+from dcnr.arrays import widened
 from dcnr.kernels import block_linear, gguf_backward
 from dcnr.kernels.binding import Kernel, NDArray, blocks
 from dcnr.kernels.block_layout import ROWS, pack_blocks, unpack_rows
@@ -24,10 +25,9 @@ from dcnr.kernels.matrix import (
     stored_rows,
     tensor_type,
 )
+from dcnr.model.gguf_blocks import decode, weights_of
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.model.weight_formats import GROUP, PANEL, WeightFormat
-from dcnr.runtime.gguf_blocks import decode, weights_of
-from dcnr.runtime.tensors import widened
 
 _PACKED_WEIGHTS: Final = 1 << 18
 """Number of weights that are packed at a time, so that they stay in the CPU's cache."""

@@ -13,6 +13,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import DTypeLike
 
+from dcnr.arrays import widened
 from dcnr.errors import UsageError
 from dcnr.kernels import linear, linear_backward
 from dcnr.kernels.arithmetic import LEAST_SCALE
@@ -20,7 +21,6 @@ from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.linear import BLOCK, PLANES
 from dcnr.kernels.matrix import Allocate, Matrix, Parameter, read_rows
 from dcnr.model.weight_formats import GROUP, PANEL
-from dcnr.runtime.tensors import widened
 
 _BLOCK_ELEMENTS: Final = 1 << 17
 """Elements that are quantized at a time, so that they stay in the CPU's cache. It does not influence the result."""

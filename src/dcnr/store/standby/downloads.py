@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dcnr.errors import NoCapacity, StoreUnavailable
 from dcnr.model.memory import mb
-from dcnr.runtime.durable import open_file, remove
+from dcnr.platform.durable import open_file, remove
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import WEIGHTS
 from dcnr.store.mirror.layout import LARGE, hash_in

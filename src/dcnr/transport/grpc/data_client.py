@@ -19,8 +19,9 @@ from dcnr.errors import CorruptObject, DCNRError, StoreFull, StoreUnavailable, U
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.model.node_type import AXES_MOST
+from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Answered, Ask, RowsRef
-from dcnr.runtime.ports import Content, TensorTable
+from dcnr.runtime.ports import TensorTable
 from dcnr.session.log import object_key
 from dcnr.session.pieces import Piece
 from dcnr.transport.grpc import status, transport

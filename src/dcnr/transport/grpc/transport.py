@@ -18,7 +18,7 @@ from google.protobuf.message_factory import GetMessageClass
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
-from dcnr.runtime.machine_name import alias
+from dcnr.platform.machine_name import alias
 from dcnr.session.dataset import IGNORED_TARGET
 from dcnr.transport.grpc import proxy, status
 

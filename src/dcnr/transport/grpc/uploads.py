@@ -19,7 +19,8 @@ from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.machine import Instant
 from dcnr.membership.connection import ConnectionState
-from dcnr.runtime.ports import Content, ObjectService
+from dcnr.platform.durable import Content
+from dcnr.runtime.ports import ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.generated import services_pb2

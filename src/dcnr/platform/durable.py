@@ -8,16 +8,15 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import Iterator
+from collections.abc import (
+    Iterator,
+)
 from functools import partial
 from io import BufferedRandom
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import BinaryIO, Protocol, cast
 
 from dcnr.platform import files
-
-if TYPE_CHECKING:
-    from dcnr.runtime.ports import Content
 
 PIECE_BYTES = 1 << 20
 """Block size for reading and hashing: large enough for the speed of disks and hashes, and small for any memory."""
@@ -115,3 +114,11 @@ def replace_same(source: str, target: str) -> None:
     """Replace a file whose name determines its content. If Windows refuses because it is open or mapped, both files stay."""
     with contextlib.suppress(PermissionError) if os.path.isfile(target) else contextlib.nullcontext():
         os.replace(source, target)
+
+
+class Content(Protocol):
+    """The bytes of an object, in memory or in a file."""
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, part: slice, /) -> bytes: ...
