@@ -66,7 +66,7 @@ EXTRA = {
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
-    "dcnr.session.columns": {"unicodedata", "shlex"},
+    "dcnr.training.columns": {"unicodedata", "shlex"},
     "dcnr.session.numbering": {"shlex"},
     # The category and the name of a character in a file.
     "dcnr.model.invisible": {"re", "unicodedata"},

@@ -4,9 +4,9 @@ import numpy as np
 
 from dcnr.data.chat.prepare import prepare_chats
 from dcnr.data.chat.records import Conversation
-from dcnr.session.chat import Example
-from dcnr.session.dataset import Manifest, shard_key
 from dcnr.session.release import Release
+from dcnr.training.chat import Example
+from dcnr.training.dataset import Manifest, shard_key
 
 
 def talk(*texts):

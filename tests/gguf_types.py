@@ -7,8 +7,8 @@ import numpy as np
 from dcnr.model.analysis import analyse
 from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.kv_cache_support import matrices_of
+from dcnr.model.state_format import encode_header
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
-from dcnr.session.state_format import encode_header
 
 QUANTIZED = [name for name, kind in TENSOR_TYPES.items() if kind.quantized]
 _STORED = {"uint8": "U8", "uint16": "BF16", "float16": "F16", "float32": "F32"}

@@ -36,14 +36,14 @@ if TYPE_CHECKING:
     from dcnr.session.events import Stopped as Stopped
     from dcnr.session.events import Suspended as Suspended
     from dcnr.session.events import VNodeMoved as VNodeMoved
-    from dcnr.session.recipe import SGD as SGD
-    from dcnr.session.recipe import WSD as WSD
-    from dcnr.session.recipe import Adam as Adam
-    from dcnr.session.recipe import AdamW as AdamW
-    from dcnr.session.recipe import Constant as Constant
-    from dcnr.session.recipe import Cosine as Cosine
-    from dcnr.session.recipe import Linear as Linear
-    from dcnr.session.recipe import Muon as Muon
+    from dcnr.training.recipe import SGD as SGD
+    from dcnr.training.recipe import WSD as WSD
+    from dcnr.training.recipe import Adam as Adam
+    from dcnr.training.recipe import AdamW as AdamW
+    from dcnr.training.recipe import Constant as Constant
+    from dcnr.training.recipe import Cosine as Cosine
+    from dcnr.training.recipe import Linear as Linear
+    from dcnr.training.recipe import Muon as Muon
 
     AsyncClient = _wiring.connect_async
 
@@ -63,7 +63,7 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "oracle": ("dcnr.oracle", None),
     "errors": ("dcnr.errors", None),
     "DCNRError": ("dcnr.errors", "DCNRError"),
-    **{name: ("dcnr.session.recipe", name) for name in _RECIPE.split()},
+    **{name: ("dcnr.training.recipe", name) for name in _RECIPE.split()},
     **{name: ("dcnr.session.events", name) for name in _EVENTS.split()},
 }
 """Maps each public name to its module and its name there (``None``: the module itself)."""

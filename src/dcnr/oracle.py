@@ -28,12 +28,12 @@ from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, as_written, rewritten
 from dcnr.qlora.engines import int8_engines
-from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly
-from dcnr.session.columns import applied, choose, reading
-from dcnr.session.dataset import Column, listed
-from dcnr.session.fit import conversions
-from dcnr.session.recipe import Recipe, root_mean_square, step_loss
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.columns import applied, choose, reading
+from dcnr.training.conversion import ROUNDING_REMEDY, exactly
+from dcnr.training.dataset import Column, listed
+from dcnr.training.fit import conversions
+from dcnr.training.recipe import Recipe, root_mean_square, step_loss
+from dcnr.training.rows import microbatch_rows
 
 logger = logging.getLogger(__name__)
 

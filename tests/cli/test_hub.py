@@ -13,7 +13,7 @@ from dcnr.errors import Unavailable, UnknownName
 from dcnr.huggingface import hub
 from dcnr.model.templates import gpt
 from dcnr.planning.memory import fitting
-from dcnr.session.recipe import FEATURES
+from dcnr.training.recipe import FEATURES
 from tests.cli.test_nodes import node
 
 

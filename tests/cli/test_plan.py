@@ -31,8 +31,8 @@ from dcnr.planning.forecast import placement_problem
 from dcnr.protocol.messages import Capabilities, Location
 from dcnr.session.events import StepDone
 from dcnr.session.log import Author, Base, Entry, Kind, SessionState, Spot, placed
-from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.record import Record
+from dcnr.training.recipe import FEATURES, Recipe
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 from tests.client.fake import info, session_record

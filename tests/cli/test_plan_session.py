@@ -17,7 +17,7 @@ from dcnr.model.lora import LoRA
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.occupancy import idle_cores
 from dcnr.planning.remarks import idle_remark
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.training.recipe import FEATURES, Recipe
 from tests import hub_server
 from tests.cli.test_nodes import node
 from tests.cli.test_plan import told

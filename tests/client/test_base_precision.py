@@ -10,7 +10,7 @@ from dcnr.errors import UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
-from dcnr.session.recipe import FEATURES, Optimizer, Recipe
+from dcnr.training.recipe import FEATURES, Optimizer, Recipe
 from tests.orchestrator.test_int8_base import MODEL, new, old
 
 RECIPE = Recipe(steps=1, gradient_bits=8, lora=LoRA(4))

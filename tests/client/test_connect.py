@@ -48,8 +48,8 @@ from dcnr.protocol.messages import (
     SessionQuery,
     Status,
 )
-from dcnr.session.dataset import Column, Manifest
-from dcnr.session.recipe import AdamW, Cosine, Recipe
+from dcnr.training.dataset import Column, Manifest
+from dcnr.training.recipe import AdamW, Cosine, Recipe
 from tests.client.fake import QUICK, FakeNetwork, info, session_record
 from tests.session.test_fit import text
 

@@ -9,11 +9,11 @@ import pytest
 from dcnr.cli.main import parser
 from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
-from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
 from dcnr.model.lora import LoRA
-from dcnr.session.options import options_of
-from dcnr.session.recipe import AdamW, Linear, Recipe, RecipeOptions
+from dcnr.training.defaults import DataSize
+from dcnr.training.options import options_of
+from dcnr.training.recipe import AdamW, Linear, Recipe, RecipeOptions
 
 
 @pytest.mark.parametrize("name", options_of(TrainOptions))

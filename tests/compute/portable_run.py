@@ -14,7 +14,7 @@ def main():
     from dcnr.devtools.bench.harness import random_tokens
     from dcnr.model import templates
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import SGD, AdamW, Muon, Recipe
+    from dcnr.training.recipe import SGD, AdamW, Muon, Recipe
 
     assert numeric_class.GFLOPS_SIZE > 8
     numeric_class.GFLOPS_SIZE = 8  # The speed is no part of the class, and an emulator would measure it for minutes.

@@ -24,8 +24,8 @@ from dcnr.model.rewrite import TRAINING
 from dcnr.oracle import Trainer
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.tensors import CountedTable
-from dcnr.session.recipe import SGD, Constant, Muon, Recipe
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import SGD, Constant, Muon, Recipe
+from dcnr.training.rows import microbatch_rows
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 from tests.records import RECORD
 

@@ -25,8 +25,8 @@ from dcnr.model.types import CATALOGUE
 from dcnr.oracle import StepResult, Trainer
 from dcnr.platform import allocator
 from dcnr.pnode.tasks import Backward, Forward, ForwardDone, Load, Snapshot, Summarize, Update
-from dcnr.session.recipe import AdamW, Recipe, grad_scale, root_mean_square, step_loss
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import AdamW, Recipe, grad_scale, root_mean_square, step_loss
+from dcnr.training.rows import microbatch_rows
 from tests.numerics.networks import Columns, gpt, mlp, mlp_rows, placements, token_rows
 
 

@@ -26,7 +26,7 @@ from dcnr.model.node_type import (
     matrix,
 )
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, AdamW, Recipe
+from dcnr.training.recipe import SGD, AdamW, Recipe
 from tests.compute.test_executor import Hosts, placements
 from tests.numerics.networks import Sketch
 

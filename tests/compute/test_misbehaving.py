@@ -16,7 +16,7 @@ from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour
 from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, RESPONSES, TIMED, WITHHELD
-from dcnr.session.recipe import AdamW, Recipe
+from dcnr.training.recipe import AdamW, Recipe
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import gpt, placements, token_rows
 

@@ -13,7 +13,7 @@ from dcnr.errors import UsageError
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Edge, Node
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 
 

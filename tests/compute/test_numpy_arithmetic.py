@@ -15,7 +15,7 @@ from dcnr.errors import UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import rewritten
-from dcnr.session.recipe import SGD, Adam, AdamW, Cosine, Muon, Recipe
+from dcnr.training.recipe import SGD, Adam, AdamW, Cosine, Muon, Recipe
 from tests.numerics.networks import gpt
 
 INT8 = Recipe(steps=20, lora=LoRA(4, base_precision="int8"))

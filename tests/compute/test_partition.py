@@ -10,7 +10,7 @@ from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.session.recipe import SGD, Muon
+from dcnr.training.recipe import SGD, Muon
 from tests.compute.test_contributing import RECIPE, SESSION, SLICES, Process, Session, names
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 

@@ -17,7 +17,7 @@ from dcnr.compute.quantization import QuantizedGradients, Quantizer
 from dcnr.compute.state import VNodeState
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.session.recipe import SGD, AdamW, Recipe
+from dcnr.training.recipe import SGD, AdamW, Recipe
 from tests.numerics.networks import gpt
 
 ME, HEAD = VNodeId("tok"), VNodeId("head")

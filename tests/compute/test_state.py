@@ -19,7 +19,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition
 from dcnr.model.network import Network
-from dcnr.session.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
+from dcnr.training.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
 from tests.numerics.networks import gpt
 
 OPTIMIZERS = {

@@ -14,7 +14,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.platform.durable import PIECE_BYTES, pieces
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.compute.test_state import OPTIMIZERS
 from tests.numerics.networks import gpt
 

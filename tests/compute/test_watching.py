@@ -16,7 +16,7 @@ from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.misbehaving import Misbehaviour
 from dcnr.pnode.tasks import Backward, Forward
 from dcnr.protocol.messages import Direction
-from dcnr.session.recipe import AdamW, Cosine, Recipe
+from dcnr.training.recipe import AdamW, Cosine, Recipe
 from dcnr.trust.receipts import directed_edges
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import Columns, gpt, mlp, placements, token_rows

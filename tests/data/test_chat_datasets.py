@@ -9,7 +9,7 @@ import pytest
 from dcnr.data.chat import examples, prepare
 from dcnr.data.text import load_tokenizer
 from dcnr.errors import InvalidData
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.dataset import Manifest, shard_key
 from tests import chats
 from tests.chats import examples_of, release_with, talk
 from tests.huggingface.text_folders import CHATML, END, IM, byte_level, sentencepiece

@@ -15,8 +15,9 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.messages import read_chat_input, read_conversation
 from dcnr.gateway.passages import prompt_with_sources
 from dcnr.people import documents
-from dcnr.people.documents import HAS_PASSAGES, Passage, message_with_passages, with_passages
+from dcnr.people.documents import Passage, message_with_passages, with_passages
 from dcnr.people.examples import RatedExample
+from dcnr.training.chat import HAS_PASSAGES
 from tests.chats import talk
 from tests.data.test_chat_families import examples, model_with
 from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.

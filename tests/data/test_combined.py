@@ -17,7 +17,7 @@ from dcnr.data.tables.prepare import prepare_columns, table_of
 from dcnr.data.tables.series import TableOptions
 from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT
-from dcnr.session.dataset import Column, Manifest
+from dcnr.training.dataset import Column, Manifest
 
 ROWS = "0,5.1,3.5,16777217,rose,7\n1,4.9,3,2,iris,8\n"
 

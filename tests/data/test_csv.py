@@ -21,7 +21,7 @@ from dcnr.data.tables.files import Table, read_table, read_tables
 from dcnr.data.tables.prepare import prepare_columns, prepare_tables, table_of
 from dcnr.data.tables.series import TableOptions
 from dcnr.errors import DCNRError, InvalidData, UsageError
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 
 pytestmark = pytest.mark.portable
 

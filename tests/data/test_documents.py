@@ -23,7 +23,7 @@ from pyarrow import parquet
 from dcnr.data.text import has_text, prepare_text
 from dcnr.data.text.documents import PIECE_CHARACTERS, Corpus
 from dcnr.errors import InvalidData, UsageError
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 
 pytestmark = pytest.mark.portable
 

@@ -15,6 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.tables.prepare import prepare_columns
 from dcnr.data.text import (
     Tokenizer,
@@ -25,9 +26,8 @@ from dcnr.data.text import (
     train_tokenizer,
 )
 from dcnr.data.text.documents import PIECE_CHARACTERS
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import InvalidData, NotInThisVersion, UnknownName, UsageError
-from dcnr.session.dataset import Manifest, shard_key, tokenizer_key
+from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
 
 SAMPLE = Path(__file__).read_text() + "print('häßlich', argument)  # 日本語 🙂\n"
 TRAINED = train_tokenizer([SAMPLE], 400)

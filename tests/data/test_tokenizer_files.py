@@ -12,10 +12,10 @@ import pytest
 import tokenizers
 from tokenizers import decoders, models, normalizers, pre_tokenizers, trainers
 
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.text import load_tokenizer, prepare_text, python_corpus
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import InvalidData
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.dataset import Manifest, shard_key
 
 pytestmark = pytest.mark.portable
 

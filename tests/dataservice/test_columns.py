@@ -20,7 +20,7 @@ from dcnr.data.tables.prepare import prepare_columns
 from dcnr.data.tables.series import TableOptions
 from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.dataset import Manifest, shard_key
 
 X = np.arange(12, dtype=np.float32).reshape(4, 3)
 Y = np.array([3, 1, 2, 0])

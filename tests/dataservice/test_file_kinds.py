@@ -10,10 +10,10 @@ from pyarrow import parquet
 
 from dcnr.client.ports import ReadOptions
 from dcnr.data.tables.files import READERS
-from dcnr.dataservice.file_kinds import common_kind, is_data, is_table, kind_of
 from dcnr.errors import InvalidData, UsageError
+from dcnr.model.io.file_kinds import common_kind, is_data, is_table, kind_of
 from dcnr.roles.client import TOOLKIT
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 
 
 def prepare(source: Path, **how: object) -> Manifest:

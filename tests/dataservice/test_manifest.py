@@ -12,7 +12,7 @@ import pytest
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.session.dataset import Classes, Column, Ignored, Manifest, Shard, Split, TokenizerRef, input_column
+from dcnr.training.dataset import Classes, Column, Ignored, Manifest, Shard, Split, TokenizerRef, input_column
 
 A, B = Sha256("a" * 64), Sha256("b" * 64)
 TEXT = Manifest(

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from numpy.typing import NDArray
 
 from dcnr.config import Limits
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.tables.prepare import prepare_columns
 from dcnr.data.text import prepare_text
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.dataservice.rows import PAGE_BYTES
 from dcnr.dataservice.service import DataService
 from dcnr.errors import (
@@ -35,8 +35,8 @@ from dcnr.machine import Event, ObjectRefused
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData
 from dcnr.session import tokens
-from dcnr.session.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, shard_key, tokenizer_key
 from dcnr.store.folder import FolderStore
+from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, shard_key, tokenizer_key
 
 SECRET = b"0123456789abcdef"
 TEXT = "\n".join(f"line {n} of some text, which goes on" for n in range(600))

@@ -12,9 +12,9 @@ from dcnr.cli.main import app
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest
+from dcnr.training.recipe import Recipe
 from tests import small_qwen3
 from tests.chats import talk
 

@@ -21,9 +21,9 @@ from dcnr.model.io.yaml_file import dump_network
 from dcnr.oracle import Trainer
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest, shard_key, tokenizer_key
 from dcnr.session.events import Evaluated, StepDone
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
 from tests.e2e.following import ENDLESS, Following
 
 STEPS = 6

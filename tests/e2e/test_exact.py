@@ -20,8 +20,8 @@ from dcnr.model.network import METRICS
 from dcnr.oracle import Trainer
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped
-from dcnr.session.recipe import Optimizer, Recipe, Schedule
 from dcnr.session.record import Record
+from dcnr.training.recipe import Optimizer, Recipe, Schedule
 from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts

@@ -23,8 +23,8 @@ from dcnr.oracle import Trainer
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Placed
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
+from dcnr.training.recipe import Recipe
 from tests.waiting import until
 
 EXAMPLES = Path(__file__).parents[2] / "examples"

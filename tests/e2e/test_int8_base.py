@@ -23,7 +23,7 @@ from dcnr.roles import kernel_process
 from dcnr.runtime import process_worker
 from dcnr.runtime.supervisor import Child
 from dcnr.session.events import Evaluated, StepDone
-from dcnr.session.recipe import LORA_INT8
+from dcnr.training.recipe import LORA_INT8
 from tests.children import children_running
 from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes

@@ -20,7 +20,7 @@ from dcnr.huggingface import read_pretrained
 from dcnr.people.documents import DocumentText, Passage, with_passages
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 from tests import other_base, small_qwen3
 from tests.chats import talk
 from tests.waiting import until

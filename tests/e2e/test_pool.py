@@ -19,7 +19,6 @@ import psutil
 import pytest
 
 import dcnr
-from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity
@@ -29,6 +28,7 @@ from dcnr.planning.suggestions import serving_forecast
 from dcnr.planning.training import plan_training
 from dcnr.session.release import WEIGHTS
 from dcnr.system.sizes import size
+from dcnr.training.defaults import DataSize
 from tests.cli.test_suggest import pnodes as candidates
 from tests.e2e import pool_client as client
 from tests.e2e.machines import Machine

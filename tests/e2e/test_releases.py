@@ -12,15 +12,15 @@ import pytest
 
 import dcnr
 from dcnr.ids import VNodeId
+from dcnr.model import state_format
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.rewrite import TRAINING, as_written, rewritten
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session import state_format
 from dcnr.session.events import PNodeLost
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import WEIGHTS, release_in
+from dcnr.training.recipe import Recipe
 from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts

@@ -14,9 +14,9 @@ from dcnr.data.text import load_tokenizer
 from dcnr.oracle import Trainer
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest, tokenizer_key
 from dcnr.session.events import CheckpointCommitted, Evaluated, StepDone
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest, tokenizer_key
 
 STEPS = 60
 

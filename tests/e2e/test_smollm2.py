@@ -21,7 +21,7 @@ from dcnr.huggingface import write_pretrained
 from dcnr.model.analysis import analyse
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.record import Record
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.rows import microbatch_rows
 from tests import llama_cpp
 from tests.e2e.following import Following
 from tests.e2e.processes import hosts

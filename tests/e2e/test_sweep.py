@@ -15,7 +15,7 @@ import dcnr
 from dcnr.oracle import Trainer
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Finished, Waiting
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import text_like_columns, train
 

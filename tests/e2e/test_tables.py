@@ -17,8 +17,8 @@ from dcnr.client.blocking import Client
 from dcnr.errors import InvalidData
 from dcnr.protocol.messages import SessionInfo
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest
 
 ONE_STEP = ["--steps", 1, "--batch-size", 2, "--microbatches", 1, "--detach"]
 

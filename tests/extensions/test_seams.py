@@ -31,7 +31,7 @@ from dcnr.model.templates import llama
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.oracle import Trainer
 from dcnr.protocol.messages import Ask, Sampling
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.extensions.catalogue import ROW_MAJOR, RUNNING_SUM, SOFTSIGN
 from tests.inference.texts import module_of, text_of, weights_of
 

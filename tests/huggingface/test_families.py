@@ -14,7 +14,7 @@ from dcnr.huggingface.decoder import build
 from dcnr.huggingface.exporting import match_family
 from dcnr.model.analysis import analyse
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Constant, Recipe
+from dcnr.training.recipe import SGD, Constant, Recipe
 from tests.huggingface.logits import logits
 from tests.huggingface.objects import tensors_of
 from tests.huggingface.tiny_models import TINY, VOCAB, config_of, saved, spec_of

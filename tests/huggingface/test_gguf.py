@@ -30,7 +30,7 @@ from dcnr.inference.chat.templates import PLAIN
 from dcnr.installation import extra_command
 from dcnr.model.analysis import analyse
 from dcnr.roles.pretrained import save_gguf
-from dcnr.session.release import TOKENIZER_CONFIG
+from dcnr.training.release_metadata import TOKENIZER_CONFIG
 from tests import llama_cpp
 from tests.huggingface import text_folders as texts
 from tests.huggingface.logits import logits

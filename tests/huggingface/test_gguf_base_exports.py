@@ -20,7 +20,8 @@ from dcnr.huggingface.tokenizer_classes import QWEN2_WORDS
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.tensor_types import without_tensor_types
-from dcnr.session.release import Release, derived_origin
+from dcnr.session.release import Release
+from dcnr.training.release_metadata import derived_origin
 from tests import llama_cpp
 from tests.huggingface import text_folders as texts
 from tests.huggingface.gguf_files import run

@@ -26,7 +26,7 @@ from dcnr.huggingface.gguf.tokenizer import read_text
 from dcnr.huggingface.gguf.tokenizer_table import BYTES, GEMMA4_MARKUP, PRE_TOKENIZERS
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.inference.chat.rendering import render
-from dcnr.session.release import TOKENIZER_CONFIG
+from dcnr.training.release_metadata import TOKENIZER_CONFIG
 from tests import llama_cpp
 from tests.huggingface import text_folders as texts
 from tests.huggingface.test_gguf import QUESTION, READERS, Weights, prompts

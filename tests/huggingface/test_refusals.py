@@ -8,11 +8,11 @@ import tokenizers
 from safetensors.numpy import load_file, save_file
 
 import dcnr
-from dcnr.dataservice.file_kinds import POINTER
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.huggingface import read_definition, read_pretrained, weight_files, write_pretrained
 from dcnr.model import templates
 from dcnr.model.builder import Graph
+from dcnr.model.io.file_kinds import POINTER
 from tests.huggingface.objects import random_weights
 
 TOKENS = 50

@@ -15,7 +15,7 @@ from dcnr.data.text import load_tokenizer, prepare_text, train_tokenizer
 from dcnr.errors import InvalidData
 from dcnr.huggingface import read_pretrained, write_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.dataset import Manifest, shard_key
 from tests.huggingface.objects import random_weights
 from tests.huggingface.text_folders import CASES, END, IM, TEXT, write
 from tests.waiting import until

@@ -18,7 +18,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.positions import with_context
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Constant, Recipe
+from dcnr.training.recipe import SGD, Constant, Recipe
 from tests.huggingface.logits import logits
 from tests.huggingface.objects import object_of, random_weights, tensors_of
 

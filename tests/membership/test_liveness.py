@@ -7,7 +7,7 @@ import pytest
 from dcnr.config import Limits
 from dcnr.machine import Instant
 from dcnr.membership.liveness import Colour, Pulse
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 LIMITS = Limits(heartbeat_interval_s=1.0, yellow_after_s=3.0, red_after_s=10.0, link_grace_s=2.0)

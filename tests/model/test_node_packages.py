@@ -32,7 +32,7 @@ import numpy as np
 import dcnr
 from dcnr.model.compatibility import catalogue_digest
 from dcnr.model.types import CATALOGUE
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 g = dcnr.Graph("cubes")
 h = g.linear(g.cube(g.input("x", [4], "float32")), out_dim=2)
@@ -96,7 +96,7 @@ import sys
 from pathlib import Path
 import numpy as np
 import dcnr
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 g = dcnr.load(Path(sys.argv[1]))
 x = np.random.default_rng(0).normal(size=(32, 4)).astype("float32")

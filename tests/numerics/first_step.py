@@ -7,7 +7,7 @@ from dcnr.cli.processes.fork_server import load_pnode
 
 def main() -> None:
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import AdamW, Recipe
+    from dcnr.training.recipe import AdamW, Recipe
     from tests.numerics.networks import gpt, token_rows
 
     before = set(sys.modules)

@@ -9,7 +9,7 @@ import safetensors.numpy
 
 from dcnr.model.graph import Definition
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Recipe
+from dcnr.training.recipe import SGD, Recipe
 from tests.numerics.networks import Columns
 
 Gradients = dict[str, np.ndarray[Any, Any]]

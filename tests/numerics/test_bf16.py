@@ -8,8 +8,8 @@ from torch.nn import functional
 
 from dcnr.model.builder import Graph
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, AdamW, Constant, Recipe
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import SGD, AdamW, Constant, Recipe
+from dcnr.training.rows import microbatch_rows
 from tests.numerics.networks import gpt, mlp_rows, token_rows
 
 BATCH, MICROBATCHES = 8, 4

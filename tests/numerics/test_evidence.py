@@ -27,7 +27,7 @@ from dcnr.model.templates import mlp
 from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Extension
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from dcnr.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
 from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.verification.evidence_child import Rerun

@@ -12,8 +12,8 @@ from torch import Tensor, nn
 
 from dcnr.model.graph import ConfigValue
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Adam, AdamW, Constant, Cosine, Muon, Optimizer, Recipe
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import SGD, Adam, AdamW, Constant, Cosine, Muon, Optimizer, Recipe
+from dcnr.training.rows import microbatch_rows
 from tests.numerics.gradients import Gradients, first_step
 from tests.numerics.networks import Columns, cuts, gpt, token_rows, with_config
 

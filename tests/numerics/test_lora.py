@@ -15,7 +15,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import check_continued, implied_lora, lora_in
 from dcnr.model.rewrite import TRAINING, for_serving, rewritten
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 SIZES = {"layers": 2, "dim": 16, "heads": 2, "vocab": 32, "context": 12, "precision": "float64"}
 MODELS = {

@@ -13,7 +13,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, MetricSpec
 from dcnr.model.network import METRICS
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, AdamW, Cosine, Recipe
+from dcnr.training.recipe import SGD, AdamW, Cosine, Recipe
 from tests.numerics.networks import cuts, gpt, mlp, mlp_rows, token_rows, with_config
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.model.graph import Definition
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Recipe
+from dcnr.training.recipe import SGD, Recipe
 from tests.numerics.gradients import first_step
 from tests.numerics.networks import Columns, gpt, mlp, mlp_rows, token_rows
 

@@ -14,7 +14,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.builder import Graph
 from dcnr.oracle import Trainer
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
-from dcnr.session.recipe import Adam, AdamW, Recipe
+from dcnr.training.recipe import Adam, AdamW, Recipe
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 
 RECIPE = Recipe(steps=10, batch_size=8, microbatches=2, optimizer=AdamW(lr=1e-2))

@@ -17,7 +17,7 @@ from dcnr.model.graph import ConfigValue, Definition
 from dcnr.model.network import Network
 from dcnr.model.types import CATALOGUE
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import Optimizer, Recipe
+from dcnr.training.recipe import Optimizer, Recipe
 from tests.numerics.networks import with_config
 
 LENGTH, DIM, VOCAB = 4, 8, 11

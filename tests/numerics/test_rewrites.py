@@ -11,7 +11,7 @@ import torch
 
 from dcnr.compute.module import to_torch
 from dcnr.oracle import Trainer
-from dcnr.session.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
+from dcnr.training.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
 from tests.model.test_rewrite import graph
 from tests.numerics.networks import placements, token_rows
 

@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch.optim import lr_scheduler
 
-from dcnr.session.recipe import SGD, WSD, Constant, Cosine, Linear, Recipe, Schedule
+from dcnr.training.recipe import SGD, WSD, Constant, Cosine, Linear, Recipe, Schedule
 
 STEPS, WARMUP, PEAK, LEAST = 50, 8, 0.3, 0.06
 

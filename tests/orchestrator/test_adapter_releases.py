@@ -15,8 +15,9 @@ from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import FEATURES, LORA
-from dcnr.session.release import WEIGHTS, Release, derived_origin, weights_key
+from dcnr.session.release import WEIGHTS, Release, weights_key
+from dcnr.training.recipe import FEATURES, LORA
+from dcnr.training.release_metadata import derived_origin
 from tests.orchestrator.test_releases import RECIPE, SOON, create, names, promote, roll_back
 from tests.scenarios.stage import Stage
 

@@ -16,7 +16,7 @@ from dcnr.orchestrator.pipeline.strategy import stage_progress
 from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 NETWORK = analyse(mlp(4, [4], 4).definition())
 A, B = PeerId("a"), PeerId("b")

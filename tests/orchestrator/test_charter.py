@@ -14,8 +14,8 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry
-from dcnr.session.recipe import Recipe
 from dcnr.system.charter_files import seal
+from dcnr.training.recipe import Recipe
 from dcnr.trust.charter import Charter, id_of
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage

@@ -11,7 +11,7 @@ from dcnr.errors import OldStart
 from dcnr.ids import Incarnation
 from dcnr.machine import Effect, Emit
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 

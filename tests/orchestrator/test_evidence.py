@@ -17,7 +17,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey
 from dcnr.session.log import Author, SessionState, object_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
 from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.verdict import AuditorOutcome

@@ -21,7 +21,7 @@ from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrd
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import joined
 from dcnr.session.log import SessionState, Spot
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 SESSION, EPOCH = SessionId("s"), Epoch(1)
 

@@ -9,7 +9,7 @@ import pytest
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Entry, manifest_key, object_key, objects_prefix
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 ORPHAN = "0" * 64

@@ -11,8 +11,8 @@ from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Received
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import Shard, Split
-from dcnr.session.recipe import Recipe
+from dcnr.training.dataset import Shard, Split
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 ROUND_S = LIMITS.home_report_s + LIMITS.home_scan_s + 2

@@ -14,7 +14,7 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH, WINDOWS_FACT
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 RECIPE = Recipe(steps=10_000, batch_size=2, microbatches=1, gradient_bits=8)

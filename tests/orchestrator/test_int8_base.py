@@ -18,7 +18,7 @@ from dcnr.orchestrator.placement.problem import bytes_needed, candidate, trainin
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import FEATURES, LORA_INT8, Recipe
+from dcnr.training.recipe import FEATURES, LORA_INT8, Recipe
 
 MODEL = analyse(templates.gpt(layers=2, dim=256, heads=4, vocab=256, context=256).definition())
 RECIPE = Recipe(steps=1, batch_size=8, microbatches=8, gradient_bits=8, lora=LoRA(base_precision="int8"))

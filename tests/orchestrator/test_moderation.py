@@ -15,8 +15,8 @@ from dcnr.people.documents import DocumentText, Passage
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import manifest_key
 from dcnr.store.mirror import layout
+from dcnr.training.dataset import manifest_key
 from tests.orchestrator.test_people import Orchestrator, following, has, submit
 from tests.transport.community import CHARTER, community
 

@@ -13,7 +13,7 @@ from dcnr.machine import Pause
 from dcnr.model.builder import Graph
 from dcnr.protocol import messages as m
 from dcnr.session.log import Base, Entry
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_peer_snapshots import (
     ENDLESS,
     OFTEN,

@@ -14,7 +14,7 @@ from dcnr.orchestrator.data_parallel.load_balancing import Throughput, assign_mi
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 MODEL = analyse(templates.gpt(layers=2, dim=256, heads=4, vocab=256, context=256).definition())
 RECIPE = Recipe(steps=1, batch_size=512, microbatches=64, gradient_bits=8)

@@ -11,7 +11,7 @@ import pytest
 from dcnr.config import Limits
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 EVALUATED = Recipe(steps=40, batch_size=1, microbatches=1, checkpoint_every=5, eval_every=5, eval_batches=1)

@@ -16,8 +16,8 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.templates import mlp
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import manifest_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.dataset import manifest_key
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 STRANGER = VNodeId("stranger")

@@ -13,8 +13,8 @@ from dcnr.model.compatibility import catalogue_digest
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, manifest_key
-from dcnr.session.origin import Origin, OriginFile
-from dcnr.session.recipe import Recipe
+from dcnr.training.origin import Origin, OriginFile
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage, halves
 
 

@@ -13,7 +13,7 @@ from dcnr.config import Limits
 from dcnr.machine import Instant
 from dcnr.orchestrator.steps.save_interval import SaveInterval
 from dcnr.session.log import Entry
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 LEAST_S, PRIOR_S, FACTOR = 1.0, 600.0, 20.0

@@ -16,7 +16,7 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Entry, manifest_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 OFTEN = Limits(peer_snapshot_least_s=0.02, peer_snapshot_cost_factor=0.0, peer_snapshot_retry_s=1.0)

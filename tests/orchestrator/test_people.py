@@ -24,9 +24,9 @@ from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
 from dcnr.roles.client import TOOLKIT
-from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import CURRENT, Release, description_key, entry_key
 from dcnr.system.charter_files import seal
+from dcnr.training.dataset import TokenizerRef
 from dcnr.trust.charter import id_of
 from dcnr.trust.ledger import LedgerEntry, SettledWork
 from tests.orchestrator.shelf import Alone, Shelf

@@ -20,7 +20,7 @@ from dcnr.orchestrator.placement import cost, search
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.session.recipe import PORTABLE, Recipe
+from dcnr.training.recipe import PORTABLE, Recipe
 
 MLP = analyse(mlp(64, [256, 512, 128, 256], 16).definition())
 

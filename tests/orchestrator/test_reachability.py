@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.devtools.sim.process import Process
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 

@@ -10,7 +10,7 @@ from dcnr.config import Limits
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 

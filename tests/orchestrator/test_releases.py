@@ -24,8 +24,8 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.requests.releases import promotion
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import FEATURES, RELEASES, Recipe
 from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, training_key, weights_key
+from dcnr.training.recipe import FEATURES, RELEASES, Recipe
 from dcnr.trust.charter import read_charter
 from tests.scenarios.stage import Stage
 

@@ -14,7 +14,7 @@ from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.positions import with_context
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import llama
-from dcnr.session.recipe import FEATURES, LONG_CONTEXT
+from dcnr.training.recipe import FEATURES, LONG_CONTEXT
 from tests.huggingface.tiny_models import spec_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.pnode.lab import Lab

@@ -40,8 +40,8 @@ from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Author, SessionState
-from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.release import weights_key
+from dcnr.training.recipe import FEATURES, Recipe
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
 from tests.scenarios.stage import Stage

@@ -14,7 +14,7 @@ from dcnr.ids import SessionId
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_prefix, manifest_key, object_key, record_key
-from dcnr.session.recipe import Constant, Recipe
+from dcnr.training.recipe import Constant, Recipe
 from tests.orchestrator.test_peer_snapshots import OFTEN, owner_at
 from tests.orchestrator.test_succession import LEASE_S, a_stage, ask, entries, info, kinds, machine, session_of
 from tests.scenarios.stage import Stage

@@ -33,7 +33,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Author, Base, SessionState
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.training.recipe import FEATURES, Recipe
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
 

@@ -13,7 +13,7 @@ from dcnr.machine import StoreCreate, StoreTaken
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog, replay
 from dcnr.session.log import FOLDED, Author, Entry, Kind, SessionState, apply_entry, head_key, log_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.shelf import Alone, Shelf
 from tests.scenarios.stage import Stage
 

@@ -13,7 +13,7 @@ from dcnr.model.builder import Graph
 from dcnr.model.graph import MetricSpec
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol.messages import SegmentTime
-from dcnr.session.recipe import Recipe, grad_scale, root_mean_square, step_loss
+from dcnr.training.recipe import Recipe, grad_scale, root_mean_square, step_loss
 
 A, B, C = VNodeId("a"), VNodeId("b"), VNodeId("c")
 LOSS_1, LOSS_2 = VNodeId("loss_1"), VNodeId("loss_2")

@@ -15,7 +15,7 @@ from dcnr.machine import Effect, Received, StoreGet
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, record_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 LEASE_S, PAUSE_S = Limits().lease_s, Limits().lease_s / 3

@@ -17,9 +17,9 @@ import numpy as np
 import pytest
 
 from dcnr.config import LIMITS
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.tables.prepare import prepare_columns
 from dcnr.data.text import prepare_text
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.ids import Sha256
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -27,10 +27,10 @@ from dcnr.model.builder import Graph
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.orchestrator.placement.problem import Placement
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import Manifest, manifest_key, shard_key
 from dcnr.session.log import log_key
-from dcnr.session.origin import Origin, OriginFile
-from dcnr.session.recipe import Recipe
+from dcnr.training.dataset import Manifest, manifest_key, shard_key
+from dcnr.training.origin import Origin, OriginFile
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.shelf import Alone
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage, halves

@@ -25,7 +25,7 @@ from dcnr.pnode.audit.misbehavior_names import MISLABELLED
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage, halves
 

@@ -8,7 +8,7 @@ from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 GB = 1 << 30
 

@@ -33,7 +33,7 @@ from dcnr.pnode import tasks
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from dcnr.trust.bounds import TensorMeasure
 from tests.records import RECORD
 

@@ -55,8 +55,8 @@ from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.runtime.tensors import CountedTable
-from dcnr.session.recipe import AdamW, Recipe
 from dcnr.system.home import HomeObjects
+from dcnr.training.recipe import AdamW, Recipe
 from tests.records import RECORD
 
 WRITTEN = analyse(mlp(4, [8], 3).definition())

@@ -9,7 +9,7 @@ from dcnr.orchestrator.placement.problem import bytes_needed, candidate, trainin
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.training.recipe import FEATURES, Recipe
 from tests.numerics.networks import gpt
 
 NETWORK = analyse(gpt(layers=6))

@@ -48,7 +48,7 @@ from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.pnode.data_parallel.worker_process import INT8_WORKER
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.pnode.lab import ME, ORCHESTRATOR, SESSION, Lab
 from tests.records import RECORD
 

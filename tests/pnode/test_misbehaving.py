@@ -13,7 +13,7 @@ from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour, Tampering, announc
 from dcnr.pnode.audit.misbehavior_names import TEXTS
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Update
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 NETWORK = analyse(mlp(4, [4], 4).definition())
 (SEGMENT,) = NETWORK.segments(dict.fromkeys(NETWORK.vnodes, "one"))

@@ -20,8 +20,8 @@ from dcnr.pnode import tasks
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
 from dcnr.session.tokens import EXPIRED
+from dcnr.training.recipe import Recipe
 
 SESSION, OWNER = SessionId("s" * 32), PeerId("o" * 32)
 A, B, FIXED = VNodeId("a"), VNodeId("b"), VNodeId("fixed")

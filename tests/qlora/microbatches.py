@@ -4,13 +4,13 @@ import numpy as np
 
 from dcnr.inference.compiler import Backend
 from dcnr.kernels.target import find_target
+from dcnr.model import state_format
 from dcnr.model.analysis import analyse
 from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.program import KernelProgram
 from dcnr.qlora.workspace import Workspace
-from dcnr.session import state_format
 
 ALL = 1 << 40
 """Spare bytes with which nothing is recomputed."""

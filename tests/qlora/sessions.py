@@ -22,8 +22,8 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.qlora.engines import int8_engines
 from dcnr.qlora.known_answer import fixed_base
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.session.recipe import AdamW, Recipe
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import AdamW, Recipe
+from dcnr.training.rows import microbatch_rows
 from tests.records import RECORD
 
 SESSION = "a" * 32

@@ -19,7 +19,7 @@ from dcnr.model.compatibility import needed
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types, without_tensor_types
 from dcnr.pnode.data_parallel.tasks import NO_KERNELS
-from dcnr.session.fit import same_weights
+from dcnr.training.fit import same_weights
 from tests.gguf_types import quantized
 from tests.kernels.running import NATIVE
 from tests.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights

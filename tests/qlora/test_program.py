@@ -16,7 +16,7 @@ from dcnr.model.builder import Graph
 from dcnr.model.graph import MetricSpec
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.qlora.microbatches import ALL, Pipeline, dequantized, examples, network_of, random_weights, state_object
 from tests.qlora.models import (
     CONTEXT,

@@ -10,8 +10,8 @@ from dcnr.model.compatibility import announced
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.session.log import record_key
-from dcnr.session.recipe import SGD, WEIGHT_GRADIENTS, AdamW, Muon, Optimizer, Recipe
 from dcnr.session.record import Record
+from dcnr.training.recipe import SGD, WEIGHT_GRADIENTS, AdamW, Muon, Optimizer, Recipe
 from tests.released import CATALOGUE, WEIGHTS, records, registration, requests
 from tests.scenarios.stage import Stage
 

@@ -17,7 +17,7 @@ from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.session.rows import RowOrder, microbatch_rows
+from dcnr.training.rows import RowOrder, microbatch_rows
 
 TOTAL, BATCH, ROWS, STEPS, SEED = 50, 6, 3, 20, 4
 WIDTH = 4

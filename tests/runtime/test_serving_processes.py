@@ -26,8 +26,8 @@ from dcnr.model.templates import gpt
 from dcnr.platform.children import start_async
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import verify
-from dcnr.session.dataset import tokenizer_key
 from dcnr.system.home import HomeFolder
+from dcnr.training.dataset import tokenizer_key
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
 from dcnr.trust.responses import ResponseReceipt

@@ -12,10 +12,10 @@ from dcnr.config import Limits
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
 from dcnr.machine import Event, StoreCheck, StoreChecked, StoredWeights, StoreWeights
+from dcnr.model.state_format import encode_header
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_effects import StoreEffects
 from dcnr.session.release import weights_key
-from dcnr.session.state_format import encode_header
 from dcnr.store.folder import FolderStore
 
 MOMENTUM, WEIGHTS = bytes(range(48)), bytes(range(100, 124))

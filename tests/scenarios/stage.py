@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.dataservice.preparation import PreparedDataset
+from dcnr.data.preparation import PreparedDataset
 from dcnr.devtools.sim import community
 from dcnr.devtools.sim.checkers import SessionChecker
 from dcnr.devtools.sim.client import TrainingClient
@@ -25,10 +25,10 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import Manifest, manifest_key
-from dcnr.session.fit import row_length
 from dcnr.session.log import log_key
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.training.dataset import Manifest, manifest_key
+from dcnr.training.fit import row_length
+from dcnr.training.recipe import FEATURES, Recipe
 
 MOST_US = 240_000_000
 ORCHESTRATOR = "orchestrator:50050"

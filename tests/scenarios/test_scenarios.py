@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
 pytestmark = pytest.mark.portable

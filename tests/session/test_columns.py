@@ -13,10 +13,10 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import Definition, canonical_json, from_canonical_json, json_bytes, network_id
 from dcnr.model.io.yaml_file import dump_network, load_network
-from dcnr.session.columns import Choice, applied, choose
-from dcnr.session.dataset import Column
-from dcnr.session.fit import context_of, conversions
-from dcnr.session.recipe import Recipe
+from dcnr.training.columns import Choice, applied, choose
+from dcnr.training.dataset import Column
+from dcnr.training.fit import context_of, conversions
+from dcnr.training.recipe import Recipe
 from tests.session.test_fit import columns as dataset
 
 NOISE, X, Y = (Column(name=name, dtype="float32", shape=(4,)) for name in ("noise", "X", "y"))

@@ -15,10 +15,10 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import MetricSpec
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.session.columns import misfit
-from dcnr.session.dataset import Classes, Column, Manifest, Shard, Split, TokenizerRef
-from dcnr.session.fit import context_of, same_weights
-from dcnr.session.recipe import Recipe
+from dcnr.training.columns import misfit
+from dcnr.training.dataset import Classes, Column, Manifest, Shard, Split, TokenizerRef
+from dcnr.training.fit import context_of, same_weights
+from dcnr.training.recipe import Recipe
 from tests.model.test_rewrite import graph as heads
 
 RECIPE = Recipe(steps=1, batch_size=8, microbatches=1)

@@ -12,8 +12,8 @@ from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.graph import Definition
 from dcnr.model.templates import gpt
-from dcnr.session.dataset import Classes, Column, Manifest, kept_name
 from dcnr.session.numbering import Learned, check_numbers
+from dcnr.training.dataset import Classes, Column, Manifest, kept_name
 from tests.session.test_fit import A, X, Y, classifier, columns, text
 
 GPT = analyse(gpt(layers=1, dim=8, heads=2, vocab=300, context=4).definition()).definition

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dcnr.ids import Sha256
-from dcnr.session.origin import SERVERS_MOST, Origin, OriginFile, can_read
+from dcnr.training.origin import SERVERS_MOST, Origin, OriginFile, can_read
 
 
 def an_origin(*uris: str) -> Origin:

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.model.graph import json_bytes
-from dcnr.session.recipe import (
+from dcnr.session.record import Record
+from dcnr.training.recipe import (
     SCHEDULES,
     SGD,
     WSD,
@@ -26,8 +27,7 @@ from dcnr.session.recipe import (
     Schedule,
     grad_scale,
 )
-from dcnr.session.record import Record
-from dcnr.session.rows import dataset_row, microbatch_rows
+from dcnr.training.rows import dataset_row, microbatch_rows
 from tests.records import RECORD
 
 HUGE = 10**400

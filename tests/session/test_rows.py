@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dcnr.session.rows import RowOrder, microbatch_rows
+from dcnr.training.rows import RowOrder, microbatch_rows
 
 
 def test_rows_that_are_read_ahead_are_those_of_the_next_microbatches_up_to_the_last_step() -> None:

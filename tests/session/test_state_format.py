@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.session.state_format import encode_header, read_header, weights_only
+from dcnr.model.state_format import encode_header, read_header, weights_only
 
 WEIGHT = {"dtype": "F32", "shape": [2], "data_offsets": [8, 16]}
 

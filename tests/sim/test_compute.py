@@ -19,9 +19,9 @@ from dcnr.model.analysis import analyse
 from dcnr.model.network import Network
 from dcnr.pnode.tasks import Backward, Forward, Load, Summarize, Update
 from dcnr.protocol.messages import Direction
-from dcnr.session.columns import reading
-from dcnr.session.recipe import Recipe, grad_scale
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.columns import reading
+from dcnr.training.recipe import Recipe, grad_scale
+from dcnr.training.rows import microbatch_rows
 
 
 class _Split:

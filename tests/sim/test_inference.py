@@ -21,8 +21,8 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
 from dcnr.session.release import weights_key
+from dcnr.training.recipe import Recipe
 from dcnr.trust.evidence import description_key, exhibit_key, open_sealed
 from dcnr.trust.responses import ResponseReceipt, WrongResponse
 from tests.scenarios.stage import Stage

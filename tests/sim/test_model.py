@@ -12,7 +12,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from tests.numerics.networks import mlp
 from tests.records import RECORD
 

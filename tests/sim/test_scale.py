@@ -17,7 +17,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 PATIENCE_S = 600.0
 

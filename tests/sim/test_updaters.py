@@ -20,7 +20,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.updater import UpdaterHost
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 LIMITS = Limits(rebalance_every_s=0.5, move_cost_s=0.01, updater_patience_s=3.0, recover_wait_s=5.0)
 PLAN = replace(

@@ -39,7 +39,7 @@ from dcnr.machine import (
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
 from dcnr.protocol.messages import Capabilities, Descriptor, Heartbeat, Register, Registered
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 pytestmark = pytest.mark.portable
 

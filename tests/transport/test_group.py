@@ -10,7 +10,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused, Unreachable
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.recipe import LORA_INT8
+from dcnr.training.recipe import LORA_INT8
 from dcnr.transport.grpc.group import GroupCredentials, GroupMachineClient, GroupRefused, Leader, lend
 from tests.waiting import until
 

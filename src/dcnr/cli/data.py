@@ -128,7 +128,7 @@ def add(
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.roles.client import check_reading
-    from dcnr.session.dataset import Manifest
+    from dcnr.training.dataset import Manifest
 
     for path in paths:
         if not is_files(path):
@@ -176,7 +176,7 @@ def _dtypes(text: str) -> dict[str, str]:
 
 def _facts(dataset: str, data: bytes) -> dict[str, Any]:
     """Returns the fields of a dataset to print. Counts are tokens (text) or rows (tables); columns are those that a model reads."""
-    from dcnr.session.dataset import Manifest
+    from dcnr.training.dataset import Manifest
 
     manifest = Manifest.from_bytes(data)
     columns: list[dict[str, Any]]
@@ -250,8 +250,8 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show the columns, splits and tokenizer of a dataset."""
-    from dcnr.session.chat import counts
-    from dcnr.session.dataset import Manifest
+    from dcnr.training.chat import counts
+    from dcnr.training.dataset import Manifest
 
     with open_client(network) as net:
         dataset, manifest = net.dataset(name)

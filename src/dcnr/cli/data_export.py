@@ -38,9 +38,9 @@ def export(
     Messages, preference pairs and unpaired preferences each get a folder with train.jsonl and, for the examples that are held out,
     validation.jsonl. examples.csv has all of them.
     """
-    from dcnr.people.documents import HAS_PASSAGES
     from dcnr.people.examples import RatedExample
     from dcnr.people.submissions import DATASET
+    from dcnr.training.chat import HAS_PASSAGES
 
     if name != DATASET:
         raise UsageError(f"only {DATASET!r} can be exported, found {name!r}: other datasets are stored as tokens")

@@ -77,8 +77,8 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     """Writes weights to a safetensors file, one VNode in memory at a time, and returns the dominant dtype. A partial file is removed."""
     from dcnr.arrays import widened
     from dcnr.model.analysis import analyse
+    from dcnr.model.state_format import NAMES, encode_header
     from dcnr.roles.pretrained import reading
-    from dcnr.session.state_format import NAMES, encode_header
 
     nodes = analyse(weights.definition).vnodes
     metadata = {"format": FORMAT, "name": weights.name, "step": str(weights.step)}

@@ -12,7 +12,7 @@ import typer
 
 from dcnr.client.train_options import TrainOptions
 from dcnr.roles.pnode_options import PNodeOptions
-from dcnr.session.options import options_of
+from dcnr.training.options import options_of
 
 Command = Callable[..., None]
 TRAINING = options_of(TrainOptions)

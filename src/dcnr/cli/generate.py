@@ -12,7 +12,7 @@ from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_json, say_generated, warn
 from dcnr.config import LIMITS
 from dcnr.protocol.inference import RANGES
-from dcnr.session.recipe import check_sampling_seed
+from dcnr.training.recipe import check_sampling_seed
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo

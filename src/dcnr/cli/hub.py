@@ -230,6 +230,7 @@ def _from_gguf(
     ``keep_outdated``: any release of the file will do. A download needs a confirmation unless ``yes``."""
     from dcnr.huggingface import hub
     from dcnr.huggingface.gguf.importing import read_gguf
+    from dcnr.roles.model_sources import release_among
 
     model = read_gguf(source, context=context, context_most=context_most, chat_template=template)
     origin = source.origin()
@@ -238,7 +239,7 @@ def _from_gguf(
         for known in net.releases()
         if known.release.origin.get("digest") == origin["digest"] and name in ("", known.release.name)
     ]
-    known = model.release_among(same_file)
+    known = release_among(model, same_file)
     if known is None and same_file and keep_outdated:
         known = same_file[0]
         warn(

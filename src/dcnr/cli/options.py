@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from dcnr.model.lora import BASE_PRECISIONS
-from dcnr.session.recipe import OPTIMIZERS
+from dcnr.training.recipe import OPTIMIZERS
 
 # --- of most commands ----------------------------------------------------------------------------------------
 

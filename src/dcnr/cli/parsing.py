@@ -16,8 +16,8 @@ from dcnr.membership.invite import SCHEME, Invite, is_invite, parse_invite
 from dcnr.model.file_encoding import decoded
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
-from dcnr.session.recipe import OPTIMIZERS, Optimizer
 from dcnr.system.addresses import hide_argument, parse_listen
+from dcnr.training.recipe import OPTIMIZERS, Optimizer
 
 if TYPE_CHECKING:
     from dcnr.model.network import Network

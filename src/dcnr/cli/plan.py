@@ -31,8 +31,8 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UsageError
 from dcnr.model.lora import implied_lora
-from dcnr.session.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
-from dcnr.session.recipe import NOT_REPEATABLE
+from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
+from dcnr.training.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -12,7 +12,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.session.recipe import NOT_REPEATABLE
+from dcnr.training.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
     """Returns the fields of a release for ``--json``."""
-    from dcnr.session.release import base_precision_of
+    from dcnr.training.release_metadata import base_precision_of
 
     release, lora = info.release, info.release.lora
     return {
@@ -103,7 +103,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
     """Warns if importing the release again could correct its chat prompts."""
     from dcnr.data.text import load_tokenizer
     from dcnr.inference.special_tokens import import_advice
-    from dcnr.session.release import TOKENIZER_CONFIG
+    from dcnr.training.release_metadata import TOKENIZER_CONFIG
 
     if release.chat_template and release.reads and TOKENIZER_CONFIG not in release.generation:
         added = load_tokenizer(net.weights(release.id).tokenizer).added
@@ -113,7 +113,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.session.release import TOKENIZER_CONFIG, base_precision_of, is_mixed
+    from dcnr.training.release_metadata import TOKENIZER_CONFIG, base_precision_of, is_mixed
 
     release = info.release
     defaults = dict(release.generation)

@@ -30,7 +30,7 @@ from dcnr.cli.show.output import (
 )
 from dcnr.cli.show.session import audit_facts, audits_in_words, in_words, session_facts
 from dcnr.errors import UsageError
-from dcnr.session.recipe import NOT_REPEATABLE
+from dcnr.training.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Run

@@ -34,9 +34,9 @@ from dcnr.cli.vote import open_after_training
 from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.lora import LoRA, implied_lora
-from dcnr.session.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
-from dcnr.session.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
 from dcnr.system.addresses import parse_names
+from dcnr.training.options import DATA, EVALUATION, FINE_TUNING, LENGTH, MODEL, OPTIMIZER, PARALLELISM
+from dcnr.training.recipe import EXACT, MIXED, NOT_REPEATABLE, SCHEDULES, Schedule
 
 BUILT = {"--mode": ("exact",), "--exact": EXACT, "--replicas": ("1",)}
 """For each option of ``dcnr train`` that has values reserved for later versions, the values that work now."""

@@ -13,7 +13,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.platform.machine_name import alias
 from dcnr.protocol.messages import NodeInfo, Status
-from dcnr.session.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
+from dcnr.training.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 
 _OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"
 

@@ -8,8 +8,8 @@ from functools import partial
 
 from dcnr.client.requests import Requests
 from dcnr.inference.detokenizer import decoded
-from dcnr.session.chat import Example, counts, preview
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.chat import Example, counts, preview
+from dcnr.training.dataset import Manifest, shard_key
 
 
 async def examples_in(

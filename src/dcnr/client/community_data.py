@@ -18,8 +18,8 @@ from dcnr.model.positions import declared_length
 from dcnr.people.examples import RatedExample, held_out
 from dcnr.people.submissions import DATASET
 from dcnr.protocol import messages as m
-from dcnr.session.chat import default_held_out
 from dcnr.session.numbering import Learned
+from dcnr.training.chat import default_held_out
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

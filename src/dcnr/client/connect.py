@@ -28,12 +28,12 @@ from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
 from dcnr.model.tensor_types import check_frozen
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
-from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.columns import Choice, Wanted
-from dcnr.session.dataset import Manifest
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import check_name
+from dcnr.training.chat import Example
+from dcnr.training.columns import Choice, Wanted
+from dcnr.training.dataset import Manifest
+from dcnr.training.recipe import Recipe
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs

@@ -12,8 +12,8 @@ import numpy as np
 from dcnr.client.ports import DataCalls, Progress
 from dcnr.errors import NotFound
 from dcnr.ids import DatasetId, Sha256
-from dcnr.runtime.conversion import exactly
-from dcnr.session.dataset import Column, Manifest, Shard, Split, kept_name, shard_key
+from dcnr.training.conversion import exactly
+from dcnr.training.dataset import Column, Manifest, Shard, Split, kept_name, shard_key
 
 
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from dcnr.client import chat_examples, numbering
 from dcnr.client.background import in_background
-from dcnr.client.defaults import DataSize
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.train_options import TrainOptions
@@ -23,11 +22,12 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
 from dcnr.model.positions import declared_length
-from dcnr.session.columns import Choice, applied, made_of_several
-from dcnr.session.dataset import Column, Manifest, listed
-from dcnr.session.fit import columns_for, context_of, conversions, fitted
 from dcnr.session.numbering import Learned
-from dcnr.session.recipe import Recipe
+from dcnr.training.columns import Choice, applied, made_of_several
+from dcnr.training.dataset import Column, Manifest, listed
+from dcnr.training.defaults import DataSize
+from dcnr.training.fit import columns_for, context_of, conversions, fitted
+from dcnr.training.recipe import Recipe
 
 logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CONSTRAINTS, FINGERPRINT_DIGITS, LENGTH, NOT_SERVING, STOP
-from dcnr.session.recipe import LONG_CONTEXT, MIN_TOKENS
+from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
 _SEEDS = 2**31

@@ -10,11 +10,11 @@ from dcnr.errors import CorruptObject, NotFound, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.positions import declared_length, positions
-from dcnr.session.columns import Choice, Wanted
-from dcnr.session.dataset import Manifest, tokenizer_key
-from dcnr.session.fit import sized
 from dcnr.session.numbering import Learned, check_numbers, check_template
 from dcnr.session.record import Record
+from dcnr.training.columns import Choice, Wanted
+from dcnr.training.dataset import Manifest, tokenizer_key
+from dcnr.training.fit import sized
 
 
 async def learned(client: Requests, name: str) -> Learned:

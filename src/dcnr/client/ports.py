@@ -15,9 +15,9 @@ from dcnr.inference.detokenizer import Tokenizer as Tokenizer
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
-from dcnr.session.columns import Wanted
-from dcnr.session.dataset import Column
 from dcnr.session.release import Release
+from dcnr.training.columns import Wanted
+from dcnr.training.dataset import Column
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -218,7 +218,7 @@ class Pretrained(Protocol):
         ...
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
-        """The weights of each VNode as an object of a release (:mod:`dcnr.session.state_format`), made when it is asked for."""
+        """The weights of each VNode as an object of a release (:mod:`dcnr.model.state_format`), made when it is asked for."""
         ...
 
 

@@ -23,12 +23,9 @@ from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
-from dcnr.session.dataset import Manifest, TokenizerRef, tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import (
-    BASE_ID,
     CURRENT,
-    TOKENIZER_CONFIG,
     Release,
     ReleaseInfo,
     WeightsObject,
@@ -36,6 +33,8 @@ from dcnr.session.release import (
     trained_origin,
     weights_key,
 )
+from dcnr.training.dataset import Manifest, TokenizerRef, tokenizer_key
+from dcnr.training.release_metadata import BASE_ID, TOKENIZER_CONFIG
 
 
 class ReleaseRequests(Requests):

@@ -21,8 +21,8 @@ from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import LONG_CONTEXT
 from dcnr.session.release import Release
+from dcnr.training.recipe import LONG_CONTEXT
 
 
 class InferenceRequests(Protocol):

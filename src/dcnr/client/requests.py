@@ -25,10 +25,10 @@ from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import Signed
-from dcnr.session.dataset import tokenizer_key
-from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
+from dcnr.training.dataset import tokenizer_key
+from dcnr.training.recipe import check_sampling_seed
 from dcnr.trust.charter import read_charter
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 from dcnr.trust.ledger import check_command

@@ -13,9 +13,9 @@ from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.graph import Definition
 from dcnr.model.types import nearest
-from dcnr.session.columns import AvailableColumns, Wanted, applied, missing
-from dcnr.session.dataset import Column, listed
 from dcnr.session.numbering import Learned
+from dcnr.training.columns import AvailableColumns, Wanted, applied, missing
+from dcnr.training.dataset import Column, listed
 
 
 async def served(client: Requests, target: str) -> Learned | None:

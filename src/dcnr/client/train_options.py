@@ -8,16 +8,16 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING
 
-from dcnr.client import defaults
-from dcnr.client.defaults import DataSize
 from dcnr.errors import UsageError
 from dcnr.model.lora import INT8, LoRA
-from dcnr.session.options import DATA, LENGTH, MODEL, PARALLELISM, derived, option, options_of
-from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, RecipeOptions, Schedule
+from dcnr.training import defaults
+from dcnr.training.defaults import DataSize
+from dcnr.training.options import DATA, LENGTH, MODEL, PARALLELISM, derived, option, options_of
+from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, RecipeOptions, Schedule
 
 if TYPE_CHECKING:
     from dcnr.client.ports import DataSource, Model, Progress
-    from dcnr.session.columns import Wanted
+    from dcnr.training.columns import Wanted
 
 _INHERITED = options_of(RecipeOptions)
 DATA_PARALLEL, PIPELINE = "data", "pipeline"
@@ -85,7 +85,7 @@ class TrainOptions(RecipeOptions):
     on_progress: Progress | None = None
 
     def recipe(self, data: DataSize | None = None) -> Recipe:
-        """Returns the recipe, without columns, with the defaults (:mod:`dcnr.client.defaults`) for a dataset of this size. Without
+        """Returns the recipe, without columns, with the defaults (:mod:`dcnr.training.defaults`) for a dataset of this size. Without
         ``data`` it only serves for checks, and has 1 step in place of ``epochs``. Raises :class:`UsageError`."""
         steps, epochs, lora = self.steps, self.epochs, self.lora is not None
         if (steps is None) == (epochs is None) and (steps is not None or not lora):

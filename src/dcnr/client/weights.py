@@ -13,9 +13,9 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
+from dcnr.model.state_format import HEADER_BYTES_MOST, weights_only
 from dcnr.model.tensor_types import is_quantized
 from dcnr.session.release import Release
-from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 if TYPE_CHECKING:
     import numpy as np

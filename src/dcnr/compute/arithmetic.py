@@ -11,7 +11,7 @@ from dcnr.compute.update_rules import UpdateRule
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
-from dcnr.session.recipe import Optimizer
+from dcnr.training.recipe import Optimizer
 
 OptimizerStep = Callable[[Mapping[str, Tensor], Mapping[str, Tensor], float], None]
 """A function of (parameters, gradients, learning rate) that updates the parameters in place. Both are by name, in the wide dtype."""

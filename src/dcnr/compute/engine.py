@@ -10,7 +10,7 @@ from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 class Engine(Protocol):

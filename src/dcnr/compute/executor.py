@@ -26,7 +26,7 @@ from dcnr.pnode import tasks as t
 from dcnr.protocol.messages import MetricValue
 from dcnr.runtime.ports import TensorBackend, TensorTable
 from dcnr.runtime.tensors import NumpyBackend
-from dcnr.session.recipe import grad_scale
+from dcnr.training.recipe import grad_scale
 from dcnr.trust.bounds import TensorMeasure
 
 PROGRAMS_MOST = 64

@@ -18,7 +18,7 @@ from dcnr.compute.tensors import Array
 from dcnr.compute.update_rules import UpdateRule
 from dcnr.ids import VNodeId
 from dcnr.model.node_type import ParameterSpec
-from dcnr.session.recipe import Optimizer
+from dcnr.training.recipe import Optimizer
 
 _NEWTON_SCHULZ: Final = 3.4445, -4.7750, 2.0315
 _NEWTON_SCHULZ_ROUNDS: Final = 5

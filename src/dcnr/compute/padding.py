@@ -6,7 +6,7 @@ import math
 
 from torch import Tensor
 
-from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.training.dataset import IGNORED_TARGET
 
 
 def trimmed(tokens: Tensor) -> Tensor:

@@ -20,7 +20,7 @@ from dcnr.compute.arithmetic import Arithmetic
 from dcnr.compute.gradients import DeferredMatmul, Gradients, Term
 from dcnr.compute.tensors import Array, Tensor
 from dcnr.ids import VNodeId
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 _RANGE: Final = 20.0
 """Range of values that quantized gradients cover with the recipe's bits, in multiples of their RMS. Larger ones take more bits."""

@@ -23,7 +23,7 @@ from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 EARLIER = "earlier."
 """Key prefix of the weights and quantization scales from before the newest update, which a state also holds with a delay."""

@@ -1,4 +1,4 @@
-"""State objects (:mod:`dcnr.session.state_format`): a VNode's weights and optimizer state as safetensors files.
+"""State objects (:mod:`dcnr.model.state_format`): a VNode's weights and optimizer state as safetensors files.
 
 It does not use the safetensors library, which orders metadata at random, and whose buffers have another alignment than torch's.
 """
@@ -14,12 +14,12 @@ import numpy as np
 from dcnr.arrays import as_array
 from dcnr.compute.arithmetic import Arithmetic
 from dcnr.compute.tensors import Tensor, dtype_name, view
+from dcnr.model import state_format
 from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.node_type import ParameterSpec
+from dcnr.model.state_format import ITEM_BYTES, NAMES
 from dcnr.model.tensor_types import is_quantized
 from dcnr.platform import memory
-from dcnr.session import state_format
-from dcnr.session.state_format import ITEM_BYTES, NAMES
 
 TensorLayout = Mapping[str, tuple[str, tuple[int, ...]]]
 """dtype and shape by key, in the order of a state object."""

@@ -16,7 +16,7 @@ from dcnr.compute.tensors import Array, view
 from dcnr.compute.update_rules import UpdateRule
 from dcnr.ids import VNodeId
 from dcnr.model.node_type import ParameterSpec
-from dcnr.session.recipe import Optimizer
+from dcnr.training.recipe import Optimizer
 
 
 def empty(shape: tuple[int, ...], dtype: str) -> Tensor:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from dcnr.model.network import VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.types import orthogonalised
-from dcnr.session.recipe import Optimizer
+from dcnr.training.recipe import Optimizer
 
 MUON_MOMENTUM = 0.95
 """Momentum of a node that chooses muon in a session with another optimizer, whose momentum has another meaning."""

@@ -17,7 +17,7 @@ from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, U
 from dcnr.ids import Sha256, sha256_of
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, Tables
-from dcnr.session.dataset import Column, Manifest, Shard, input_column, shard_key
+from dcnr.training.dataset import Column, Manifest, Shard, input_column, shard_key
 
 PAGE_BYTES = 256 << 10
 """Page size of the shard cache: quick to transfer compared with network latency, large compared with a token sequence."""

@@ -25,7 +25,9 @@ from dcnr.machine import Event, ObjectRefused
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, Store, Tables
 from dcnr.session import tokens
-from dcnr.session.dataset import (
+from dcnr.session.pieces import piece_in
+from dcnr.session.release import UPLOAD, weights_key
+from dcnr.training.dataset import (
     DELETED,
     ITEM_BYTES,
     TEXT_DTYPES,
@@ -34,8 +36,6 @@ from dcnr.session.dataset import (
     shard_key,
     tokenizer_key,
 )
-from dcnr.session.pieces import piece_in
-from dcnr.session.release import UPLOAD, weights_key
 from dcnr.trust.evidence import PREFIX, description_key
 
 MANIFESTS_KEPT = 64
@@ -96,7 +96,7 @@ class DataService:
     async def rows(self, ref: RowsRef) -> list[ColumnData]:
         """Returns the examples that ``ref`` names: one column of shape [rows, ...] per name in ``ref.columns``, in that order.
 
-        A name that the dataset lacks means its first column (:func:`~dcnr.session.dataset.input_column`); the session's creation checked
+        A name that the dataset lacks means its first column (:func:`~dcnr.training.dataset.input_column`); the session's creation checked
         that this is allowed. Raises :class:`Refused` for a wrong token, :class:`InvalidData` for rows that do not exist,
         :class:`CorruptObject` with the name of a damaged shard, :class:`NotFound` and :class:`StoreUnavailable`.
         """

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
 import numpy as np
 from safetensors.numpy import save
@@ -46,7 +46,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
-from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG, Release, derived_origin
+from dcnr.training.release_metadata import SAME_IDS, TOKENIZER_CONFIG, ReleaseMetadata, derived_origin
 
 _PREFIX = "base_model.model."
 _TENSOR = re.compile(rf"{re.escape(_PREFIX)}(.+)\.lora_([AB])\.weight")
@@ -92,11 +92,11 @@ def adapted_tensors(
     return modules.items()
 
 
-def _layout_of(base: Release | None) -> str:
+def _layout_of(base: ReleaseMetadata | None) -> str:
     return "" if base is None else str(base.origin.get(LAYOUT, ""))
 
 
-def _modules(network: Network, match: FamilyMatch, lora: LoRA, base: Release | None) -> dict[str, _Module]:
+def _modules(network: Network, match: FamilyMatch, lora: LoRA, base: ReleaseMetadata | None) -> dict[str, _Module]:
     """Returns the modules that ``lora`` adapts, by their names in ``transformers``, without the prefix of the model."""
     family = FAMILIES.get(_layout_of(base), match.family)
     adapted = adapted_tensors(network, match, lora, tensors(family, match.written))
@@ -184,7 +184,7 @@ class FittedAdapter(ModelDescription):
     _adapters: Mapping[VNodeId, Mapping[str, Array]] = field(repr=False)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
-        """Yields the weights of each adapter VNode as a state object (:mod:`dcnr.session.state_format`)."""
+        """Yields the weights of each adapter VNode as a state object (:mod:`dcnr.model.state_format`)."""
         return ((vnode, weight_object(parameters)) for vnode, parameters in self._adapters.items())
 
 
@@ -195,6 +195,15 @@ class _Pair:
     a: Array
     b: Array
     scale: float
+
+
+class _StoredRelease(ReleaseMetadata, Protocol):
+    @property
+    def weights(self) -> Mapping[VNodeId, object]:
+        """References to the weights of each VNode, which are equal for equal weights."""
+
+
+Candidate = TypeVar("Candidate", bound=_StoredRelease)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,7 +218,7 @@ class AdapterFolder:
     _stored: Mapping[str, Mapping[str, FileTensor]] = field(repr=False)
     """The tensors ``A`` and ``B`` of each module."""
 
-    def base_among(self, releases: Sequence[Release]) -> Release:
+    def base_among(self, releases: Sequence[Candidate]) -> Candidate:
         """Finds the release that ``base_model_name_or_path`` means. Raises :class:`UnknownName`, and :class:`UsageError` if several do."""
         named, revision = self.config.base, self.config.revision
         path = Path(named.replace("\\", "/"))
@@ -220,7 +229,7 @@ class AdapterFolder:
         complete = [
             one for one in releases if not one.base_id and str(one.origin.get("revision", commit)).startswith(commit)
         ]
-        tests: tuple[Callable[[Release], bool], ...] = (
+        tests: tuple[Callable[[ReleaseMetadata], bool], ...] = (
             lambda one: one.name == named,
             # The oldest models of the hub also have a name without an owner, such as gpt2.
             lambda one: "hub" in one.origin and f"/{one.origin['hub']}".lower().endswith(f"/{hub}"),
@@ -238,7 +247,7 @@ class AdapterFolder:
             raise UsageError(f"base is missing: the base model {named!r} may be any of {names}", argument="base")
         return found[0]
 
-    def fitted(self, base: Release, definition: Definition, tokenizer: bytes) -> tuple[LoRA, FittedAdapter]:
+    def fitted(self, base: ReleaseMetadata, definition: Definition, tokenizer: bytes) -> tuple[LoRA, FittedAdapter]:
         """Converts the adapter for ``base``, whose model and tokenizer file are given. Raises :class:`InvalidData` if it does not fit."""
         network = analyse(definition)
         try:
@@ -318,7 +327,9 @@ class AdapterFolder:
             if used.any():
                 yield part, _Pair(a=a[used], b=b[rows].T[used], scale=scale)
 
-    def _tokenizer(self, base: Release, tokenizer: bytes, match: FamilyMatch) -> tuple[bytes, Mapping[str, Any]]:
+    def _tokenizer(
+        self, base: ReleaseMetadata, tokenizer: bytes, match: FamilyMatch
+    ) -> tuple[bytes, Mapping[str, Any]]:
         """Returns the tokenizer file and generation defaults: the base's, with the changes of the tokenizer in the adapter's folder."""
         if not file_in(self.folder, TOKENIZER).is_file():
             return tokenizer, base.generation

@@ -31,7 +31,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
-from dcnr.session import release
+from dcnr.training import release_metadata
 
 _BIASES = ("qkv_bias", "out_bias", "feed_forward_bias")
 _EXPORTED = {name: family for name, family in FAMILIES.items() if family.exported}
@@ -68,7 +68,7 @@ def write_pretrained(
     except BaseException:
         writer.discard()
         raise
-    defaults = {name: value for name, value in (generation or {}).items() if name != release.TOKENIZER_CONFIG}
+    defaults = {name: value for name, value in (generation or {}).items() if name != release_metadata.TOKENIZER_CONFIG}
     if end_tokens := write_tokenizer(folder, tokenizer, chat_template, generation or {}, chosen.written.positions):
         defaults["eos_token_id"] = end_tokens
     ends = defaults.get("eos_token_id")

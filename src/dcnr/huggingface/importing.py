@@ -27,7 +27,7 @@ from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
-from dcnr.session.state_format import encode_header
+from dcnr.model.state_format import encode_header
 
 CONTEXT = 1024
 """Cap on the default row length of sessions. Many models take far longer sequences, for which most machines lack memory in training."""
@@ -68,7 +68,7 @@ class Folder(ModelDescription):
     _stored: Mapping[str, FileTensor] = field(repr=False)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
-        """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
+        """Yields each VNode's weights as a state object (:mod:`dcnr.model.state_format`). Raises :class:`InvalidData`."""
         for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
             yield vnode, weight_object(self.parameters_of(vnode))
 

@@ -13,9 +13,8 @@ import yaml
 
 from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
-from dcnr.people.provenance import contributions
-from dcnr.session.recipe import NOT_REPEATABLE
-from dcnr.session.release import Release, base_precision_of, is_mixed
+from dcnr.training.recipe import NOT_REPEATABLE
+from dcnr.training.release_metadata import ReleaseMetadata, base_precision_of, is_mixed
 
 _HUB_LICENCE = re.compile(
     r"mit|isc|ncsa|zlib|wtfpl|unlicense|unknown|other|gemma|llama\d(\.\d)?|[al]?gpl(-\d\.\d)?|(apache|afl|artistic|bsl|cc0|ecl|epl|eupl|mpl|osl)-\d\.\d"
@@ -33,10 +32,10 @@ class Provenance:
     origin: Mapping[str, str | int] = field(default_factory=dict)
     """As in :attr:`dcnr.session.release.Release.origin`."""
     lora: LoRA | None = None
-    base: Release | None = None
+    base: ReleaseMetadata | None = None
     """The release to which the adapter ``lora`` applies."""
-    history: Mapping[str, Any] = field(default_factory=dict)
-    """The release's contributors, audits, validation losses and vote, for :func:`~dcnr.people.provenance.contributions`."""
+    contributions: Mapping[str, str] = field(default_factory=dict)
+    """The release's contributors, audits, validation losses and vote, as Markdown by label."""
 
 
 def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
@@ -46,32 +45,32 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     facts = {"Base model": "none, it was trained from scratch" if "session" in origin else "not known"}
     if base is None and "hub" in origin:  # An imported model.
         hub, revision = origin["hub"], origin.get("revision", "")
-    on_hub = f"{_code(hub)}, revision {_code(revision)}" if hub else ""
+    on_hub = f"{code_span(hub)}, revision {code_span(revision)}" if hub else ""
     if (name := origin.get("base", hub) if base is None else base.name) != hub:
-        facts["Base model"] = f"the DCNR release {_code(name)}" + f", which comes from {on_hub}" * bool(hub)
+        facts["Base model"] = f"the DCNR release {code_span(name)}" + f", which comes from {on_hub}" * bool(hub)
     elif hub:
         facts["Base model"] = on_hub
     if base is not None and origin.get("base", base.name) != base.name:
-        facts["Continues the adapter"] = _code(origin["base"])
+        facts["Continues the adapter"] = code_span(origin["base"])
     if base is not None and (source := origin.get("hub") or origin.get("folder")):
-        facts["Imported from"] = _code(source)
+        facts["Imported from"] = code_span(source)
     if "gguf" in (imported := origin if base is None else base.origin):
-        file = _code(imported.get("file", imported["gguf"]))
+        file = code_span(imported.get("file", imported["gguf"]))
         facts["Base weights"] = (
-            f"those of the GGUF model {file} in {_code(imported.get('quantization', '?'))}, as `dcnr model export-hf` dequantizes them"
+            f"those of the GGUF model {file} in {code_span(imported.get('quantization', '?'))}, as `dcnr model export-hf` dequantizes them"
         )
-    facts["License"] = _code(licence) if licence else "not known"
+    facts["License"] = code_span(licence) if licence else "not known"
     if "data" in origin:
-        facts["Data"] = f"{_code(origin['data'])}, {_code(origin.get('examples', '?'))} training examples"
+        facts["Data"] = f"{code_span(origin['data'])}, {code_span(origin.get('examples', '?'))} training examples"
     if lora is not None:
         facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
     if (precision := base_precision_of(origin)) and "gguf" not in imported:
         facts["Base precision in training"] = precision
     if "step" in origin:
-        facts["Steps trained"] = _code(origin["step"])
+        facts["Steps trained"] = code_span(origin["step"])
     if is_mixed(origin):
         facts["Exactness"] = NOT_REPEATABLE
-    facts |= contributions(provenance.history, _code)
+    facts |= provenance.contributions
 
     front: dict[str, Any] = {"library_name": library, "pipeline_tag": "text-generation", **_licence_fields(licence)}
     # An adapter only fits the exact weights of its base.
@@ -80,7 +79,7 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     front["tags"] = ["dcnr", *["lora"] * (lora is not None)]
     kind = "A LoRA adapter for `peft`" if library == "peft" else "A model for `transformers`"
     lines = ["---", yaml.safe_dump(front, sort_keys=False).rstrip(), "---", ""]
-    lines += [f"# {_code(provenance.name or 'model')}", "", f"{kind}, {_SIGNATURE}", ""]
+    lines += [f"# {code_span(provenance.name or 'model')}", "", f"{kind}, {_SIGNATURE}", ""]
     lines += [f"- **{label}:** {text}" for label, text in facts.items()]
     if recipe := _recipe(origin.get("recipe")):
         lines += ["", "## Training recipe", "", *(f"    {line}" for line in recipe.splitlines())]
@@ -110,7 +109,7 @@ def _recipe(stored: object) -> str:
         return ""
 
 
-def _code(value: object) -> str:
+def code_span(value: object) -> str:
     """Formats a user's text as a Markdown code span on one line, in which links, images and HTML have no effect."""
     text = "".join(character if character.isprintable() else " " for character in str(value))
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))

@@ -9,10 +9,10 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.named_templates import merged_templates
 from dcnr.installation import pip_command
+from dcnr.model.io.file_kinds import POINTED, POINTER
 from dcnr.platform.shell import command_line
 
 TOKENIZER = "tokenizer.json"

@@ -1,7 +1,7 @@
 """Reads and writes the tokenizer of a folder so that it behaves as ``AutoTokenizer`` does.
 
 A release has one ``tokenizer.json``, into which the import merges the added tokens and the class of ``tokenizer_config.json``. The named
-tokens, such as ``bos_token``, are kept beside it (:data:`dcnr.session.release.TOKENIZER_CONFIG`).
+tokens, such as ``bos_token``, are kept beside it (:data:`dcnr.training.release_metadata.TOKENIZER_CONFIG`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dcnr.huggingface.small_files import (
     some,
 )
 from dcnr.inference.special_tokens import END_OF_TEXT, default_separator, end_tokens, named_tokens
-from dcnr.session import release
+from dcnr.training import release_metadata
 
 _ADDITIONAL = "additional_special_tokens"
 _FLAGS = ("single_word", "lstrip", "rstrip", "normalized", "special")
@@ -100,10 +100,10 @@ def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> Impor
         names[_ADDITIONAL] = further
     data = _compact(document)
     if data != original and len(kept) == len(own):
-        names[release.SAME_IDS] = [hashlib.sha256(original).hexdigest()]
+        names[release_metadata.SAME_IDS] = [hashlib.sha256(original).hexdigest()]
     if settings.get("split_special_tokens"):
         remarks.append("split_special_tokens is ignored: in prompts, the names of special tokens mean these tokens")
-    return ImportedTokenizer(data=data, generation={release.TOKENIZER_CONFIG: names}, remarks=tuple(remarks))
+    return ImportedTokenizer(data=data, generation={release_metadata.TOKENIZER_CONFIG: names}, remarks=tuple(remarks))
 
 
 def token_ids(tokenizer: bytes) -> dict[str, int]:
@@ -181,7 +181,7 @@ def exported(tokenizer: bytes, template: str, generation: Mapping[str, Any]) -> 
     added = {token["id"]: token["content"] for token in document.get("added_tokens") or []}
     separator = default_separator(document)
     ends = end_tokens(generation, added, separator, template)
-    trained_here = release.TOKENIZER_CONFIG not in generation
+    trained_here = release_metadata.TOKENIZER_CONFIG not in generation
     if trained_here and separator is not None and separator not in added and "merges" in document["model"]:
         # The byte 0xFF never occurs in text. Other programs need a special token in its place, or they print U+FFFD at the end.
         name, words = END_OF_TEXT[0], _words(document)
@@ -190,8 +190,8 @@ def exported(tokenizer: bytes, template: str, generation: Mapping[str, Any]) -> 
             words = {name if number == separator else word: number for word, number in words.items()}
             tokens = [*(document.get("added_tokens") or []), {"id": separator, **_token(name, special=True)}]
             tokenizer = _compact(document | {"added_tokens": tokens, "model": document["model"] | {"vocab": words}})
-    names = dict(generation.get(release.TOKENIZER_CONFIG) or {})
-    names.pop(release.SAME_IDS, None)
+    names = dict(generation.get(release_metadata.TOKENIZER_CONFIG) or {})
+    names.pop(release_metadata.SAME_IDS, None)
     inferred = named_tokens({**generation, "eos_token_id": list(ends)}, added, template)
     settings = {
         "tokenizer_class": "PreTrainedTokenizerFast",

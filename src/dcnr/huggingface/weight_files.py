@@ -18,12 +18,12 @@ from numpy.typing import NDArray
 from safetensors import SafetensorError, safe_open
 
 from dcnr.arrays import widened
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
 from dcnr.huggingface.wrappers import is_text_tensor
+from dcnr.model.io.file_kinds import POINTED, POINTER
+from dcnr.model.state_format import encode_header, header_end, read_header
 from dcnr.platform import files
-from dcnr.session.state_format import encode_header, header_end, read_header
 
 Array = NDArray[Any]
 WEIGHTS = "model.safetensors"

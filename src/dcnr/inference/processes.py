@@ -34,7 +34,7 @@ from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, Ser
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog
-from dcnr.session.dataset import tokenizer_key
+from dcnr.training.dataset import tokenizer_key
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 logger = logging.getLogger(__name__)

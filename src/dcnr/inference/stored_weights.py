@@ -17,12 +17,12 @@ from dcnr.arrays import widened
 from dcnr.ids import VNodeId
 from dcnr.kernels.matrix import Parameter, Typed
 from dcnr.kernels.packing import CacheFile, matrix_class
+from dcnr.model import state_format
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.runtime.ports import PACKED
-from dcnr.session import state_format
 
 Array = np.ndarray[Any, Any]
 _DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8", "U8": "u1"}

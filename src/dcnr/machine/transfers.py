@@ -195,7 +195,7 @@ class Admit(Effect):
 class Fetch(Effect):
     """Fetch examples from ``peer``'s data service (``ref`` is a ``RowsRef``), or make tensors of inline values (``InlineTensor``).
 
-    ``order`` is a :class:`~dcnr.session.rows.RowOrder` of the examples that follow, for prefetching; ``None`` = unknown.
+    ``order`` is a :class:`~dcnr.training.rows.RowOrder` of the examples that follow, for prefetching; ``None`` = unknown.
     """
 
     id: int

@@ -13,6 +13,7 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, VersionMismatch
 from dcnr.ids import PeerId, Sha256
+from dcnr.json_documents import parsing
 from dcnr.membership.identity import (
     PeerRecord,
     Signer,
@@ -25,7 +26,6 @@ from dcnr.membership.identity import (
 )
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
-from dcnr.session.documents import parsing
 from dcnr.trust.charter import Charter, Charters
 
 ADMISSION = "admission"

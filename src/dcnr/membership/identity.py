@@ -8,9 +8,9 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.session.documents import field_values, parsing
 from dcnr.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.trust.signatures import Signer as Signer
 from dcnr.trust.signatures import Verify as Verify

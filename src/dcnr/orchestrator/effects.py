@@ -40,9 +40,9 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.phase import OnPhase
 from dcnr.protocol import messages as m
 from dcnr.session import tokens
-from dcnr.session.dataset import Manifest, manifest_key
 from dcnr.session.log import Author, Entry
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest, manifest_key
 
 WallClock = Callable[[Instant], float]
 """Function that returns the Unix time. Only a simulated clock derives it from the monotonic argument: a real one can be set, and runs on

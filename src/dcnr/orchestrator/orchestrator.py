@@ -75,8 +75,8 @@ from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Author
-from dcnr.session.recipe import FEATURES
 from dcnr.session.standby import StandbysSeen
+from dcnr.training.recipe import FEATURES
 
 
 class OrchestratorMachine:

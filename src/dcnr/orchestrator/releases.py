@@ -14,7 +14,6 @@ from dcnr.orchestrator.naming import find_id, imported_model_names
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import TokenizerRef
 from dcnr.session.record import Record
 from dcnr.session.release import (
     CURRENT,
@@ -25,6 +24,7 @@ from dcnr.session.release import (
     release_in,
     tokenizer_of,
 )
+from dcnr.training.dataset import TokenizerRef
 
 
 class StoredReleases:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import InvalidData
+from dcnr.training.chat import HAS_PASSAGES, UNMARKED_INSTRUCTION
 
 DOCUMENT_BYTES = 3 << 20
 """Size limit of one document's passages as JSON: about 1,000 pages, and below that of a control frame."""
@@ -22,13 +23,6 @@ PASSAGES_INSTRUCTION = (
     "followed by the passage's number in square brackets."
 )
 """What a message with passages asks of the model."""
-HAS_PASSAGES = "has_passages"
-"""Key that is true in a message with passages. Serving and training escape all added tokens of such a message."""
-UNMARKED_INSTRUCTION = (
-    "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
-    "followed by the passage's number in square brackets."
-)
-"""The instruction of version 0.4.0, whose exported examples lack :data:`HAS_PASSAGES` and are recognized by this text. It never changes."""
 _QUESTION = "\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")

@@ -13,7 +13,7 @@ from dcnr.model.network import Network
 from dcnr.model.statistics import tokens_per_row
 from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, StageTime, training_problem
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 GRADIENT_BITS = 8
 """Bits per quantized gradient that the forecast of data-parallel training assumes."""

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dcnr.client.blocking import Client
-from dcnr.client.defaults import DataSize
 from dcnr.client.fitting import BYTE_TOKENS, is_files
 from dcnr.client.numbering import with_limit
 from dcnr.client.ports import ReadOptions
@@ -22,10 +21,11 @@ from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.roles.model_sources import is_published, outside_network
-from dcnr.session.dataset import Manifest
-from dcnr.session.fit import fitted
-from dcnr.session.recipe import Recipe
 from dcnr.session.release import Release, tokenizer_of
+from dcnr.training.dataset import Manifest
+from dcnr.training.defaults import DataSize
+from dcnr.training.fit import fitted
+from dcnr.training.recipe import Recipe
 
 ASSUMED_EXAMPLES, ASSUMED_TOKENS = 1000, 512
 """The dataset that is assumed without ``--data``."""

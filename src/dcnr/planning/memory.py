@@ -23,8 +23,8 @@ from dcnr.planning.candidates import usable
 from dcnr.planning.forecast import GRADIENT_BITS, placement_problem
 from dcnr.planning.inputs import ASSUMED_TOKENS
 from dcnr.protocol.messages import NodeInfo, Status
-from dcnr.session.recipe import Recipe
 from dcnr.system.sizes import size
+from dcnr.training.recipe import Recipe
 
 
 def inference_bytes(written: Network) -> int | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity
@@ -24,6 +23,7 @@ from dcnr.planning.forecast import placement_problem
 from dcnr.planning.inputs import ASSUMED_TOKENS, PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import plan_training
+from dcnr.training.defaults import DataSize
 
 DATA: Final = DataSize(train=300, validation=0, mean_tokens=ASSUMED_TOKENS, chat=False)
 _THREAD_BYTES_PER_S: Final = 13e9

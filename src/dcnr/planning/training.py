@@ -17,8 +17,8 @@ from dcnr.orchestrator.placement.twins import paired
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
 from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.memory import inference_bytes, inference_fit
-from dcnr.session.fit import context_of
-from dcnr.session.recipe import Recipe
+from dcnr.training.fit import context_of
+from dcnr.training.recipe import Recipe
 from dcnr.trust.tolerance import why_not_mixed
 
 

@@ -13,7 +13,7 @@ from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Handle, TensorRef
 from dcnr.model.network import Network, Segment
 from dcnr.protocol.messages import Deviation, MetricValue
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 from dcnr.trust.bounds import TensorMeasure
 
 States = tuple[tuple[VNodeId, Handle], ...]

@@ -191,7 +191,7 @@ class Replica(Message):
     audited: bool = False
     """Whether the PNode is untrusted. It then signs its completions, and clients report them (:class:`ReportAnswer`)."""
     features: tuple[str, ...] = ()
-    """Entries of :data:`dcnr.session.recipe.FEATURES` that all PNodes of the replica support."""
+    """Entries of :data:`dcnr.training.recipe.FEATURES` that all PNodes of the replica support."""
     context: int = 0
     """Longest sequence that the replica serves, in tokens; 0 = :attr:`Replicas.context`."""
 

@@ -36,7 +36,7 @@ class Capabilities(Message):
     node_types: tuple[str, ...] = ()
     """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = a PNode of the first release."""
     features: tuple[str, ...] = ()
-    """Entries of ``dcnr.session.recipe.FEATURES`` that the PNode supports."""
+    """Entries of ``dcnr.training.recipe.FEATURES`` that the PNode supports."""
     data_from: tuple[str, ...] = ()
     """Web servers from which the PNode reads remote tables directly, as ``HOST`` or ``HOST:PORT``."""
     name: str = ""

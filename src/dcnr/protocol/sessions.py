@@ -16,7 +16,7 @@ class CreateSession(Message):
     network: NetworkId
     dataset: DatasetId
     recipe: bytes
-    """Canonical JSON of a :class:`~dcnr.session.recipe.Recipe`."""
+    """Canonical JSON of a :class:`~dcnr.training.recipe.Recipe`."""
     nonce: str
     """Idempotency key drawn by the client: the same request sent twice creates one session."""
     init_from: str = ""

@@ -125,7 +125,7 @@ class Status(Message):
     group_idle: str = ""
     """Why sessions do not use the group machines of that PNode."""
     features: tuple[str, ...] = ()
-    """Entries of ``dcnr.session.recipe.FEATURES`` that the orchestrator knows; empty up to version 0.3."""
+    """Entries of ``dcnr.training.recipe.FEATURES`` that the orchestrator knows; empty up to version 0.3."""
     standbys: tuple[StandbyState, ...] = ()
     """The standbys that the charter names. A standby lists itself first."""
     is_standby: bool = False

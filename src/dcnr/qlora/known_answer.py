@@ -26,8 +26,8 @@ from dcnr.model.declarations import BASE_KERNELS
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
-from dcnr.session.dataset import IGNORED_TARGET
-from dcnr.session.recipe import SGD, Adam, AdamW, Muon, Recipe
+from dcnr.training.dataset import IGNORED_TARGET
+from dcnr.training.recipe import SGD, Adam, AdamW, Muon, Recipe
 
 _CONTEXT, _VOCABULARY, _DIM = 37, 300, 70
 _FIRST: Final = Recipe(steps=3, batch_size=2, microbatches=1, clip_norm=0.1, lora=LoRA(3, base_precision=INT8))

@@ -29,7 +29,7 @@ from dcnr.qlora.loss import Loss
 from dcnr.qlora.plan import Plan
 from dcnr.qlora.planner import Planner, Slot
 from dcnr.qlora.workspace import Workspace
-from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.training.dataset import IGNORED_TARGET
 
 Gradients = tuple[tuple[NDArray, ...], dict[VNodeId, dict[str, NDArray]]]
 """Result of a backward pass: the gradients per ``segment.grads_out``, and those of the adapters by VNode and parameter."""

@@ -54,7 +54,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     from dcnr.model.int8_base import INT8_CLASS
     from dcnr.model.weight_formats import GGUF_FORMAT
     from dcnr.roles.int8_training import why_no_int8_training
-    from dcnr.session.recipe import FEATURES, LORA_INT8, PORTABLE
+    from dcnr.training.recipe import FEATURES, LORA_INT8, PORTABLE
 
     numeric_class, class_facts, gflops = measured
     logger.info("numeric class %s, %.1f GFLOP/s", numeric_class or INT8_CLASS, gflops)

@@ -19,7 +19,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
 from dcnr.client.ports import ChatSplits, ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
-from dcnr.dataservice.preparation import PreparedDataset, shared_rows, with_validation
+from dcnr.data.preparation import PreparedDataset, shared_rows, with_validation
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import Invite, is_invite, parse_invite
@@ -27,8 +27,8 @@ from dcnr.model.builder import Graph
 from dcnr.model.io.yaml_file import load_network
 from dcnr.protocol.messages import Answered, Ask, GetStatus, RowsRef, Status
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.session.dataset import VALIDATION_SPLIT, Manifest, tokenizer_key
 from dcnr.system.home import community_of
+from dcnr.training.dataset import VALIDATION_SPLIT, Manifest, tokenizer_key
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.transport import Channels, PlainChannels
@@ -174,7 +174,7 @@ def _prepare_plain(
     from dcnr.data.remote.in_place import in_place
     from dcnr.data.tables.prepare import prepare_tables
     from dcnr.data.tables.series import TableOptions
-    from dcnr.dataservice.file_kinds import is_table
+    from dcnr.model.io.file_kinds import is_table
 
     choice, name = _table_options(reading), reading.name
     options = replace(choice, named=reading.named, labels=reading.labels)

@@ -32,7 +32,7 @@ from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorBackend, TensorTable
 from dcnr.runtime.worker import outcome
-from dcnr.session.recipe import PORTABLE
+from dcnr.training.recipe import PORTABLE
 
 if TYPE_CHECKING:
     from dcnr.roles.gpu import GpuProcess

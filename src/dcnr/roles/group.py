@@ -96,7 +96,7 @@ def run_member(
         from dcnr.model.memory import mb
         from dcnr.roles.int8_training import chosen_engines
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
-        from dcnr.session.recipe import LORA_INT8
+        from dcnr.training.recipe import LORA_INT8
         from dcnr.transport.grpc.group import GroupCredentials, GroupRefused, lend
 
         shown, part, waits = GroupCredentials(secret), PartitionServer(tell, chosen_engines(threads)), False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,9 +16,11 @@ from dcnr.huggingface.gguf.ollama_store import in_ollama, ollama_manifests
 from dcnr.huggingface.gguf.sources import GgufSource, is_gguf_file, on_disk, on_hub
 from dcnr.huggingface.gguf.variants import LATEST, choice_remarks, is_gguf_name, model_files
 from dcnr.huggingface.small_files import file_in
+from dcnr.ids import sha256_of
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.huggingface.gguf.importing import GgufImport
     from dcnr.session.release import ReleaseInfo
 
 Source = Path | hub.OnHub | GgufSource
@@ -87,6 +90,22 @@ def exact_release(net: Client, name: str) -> ReleaseInfo | None:
     """Returns the release with this name, and not one whose id begins with it."""
     known = net.named_release(name)
     return known if known is not None and known.release.name == name else None
+
+
+def release_among(model: GgufImport, releases: Sequence[ReleaseInfo]) -> ReleaseInfo | None:
+    """Of the releases of a GGUF model's file, oldest first, returns the one that makes its import unnecessary.
+
+    The file's name means the newest release that was given a chat template, so giving another template always needs a new release.
+    """
+    from dcnr.huggingface.gguf.importing import GIVEN_TEMPLATE  # It needs the optional package gguf.
+
+    tokenizer = sha256_of(model.tokenizer)
+    fitting = [known for known in releases if known.release.reads == tokenizer]
+    chosen = [known for known in fitting if GIVEN_TEMPLATE in known.release.origin]
+    if chosen and GIVEN_TEMPLATE not in model.origin:
+        return chosen[-1]
+    candidates = chosen[-1:] or fitting
+    return next((known for known in candidates if known.release.chat_template == model.chat_template), None)
 
 
 def _local(text: str) -> GgufSource | None:

@@ -35,7 +35,6 @@ from dcnr.runtime.ports import ClientCalls, EventSink, Store
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_space import SpaceWatch
 from dcnr.runtime.worker import ThreadWorker
-from dcnr.session.dataset import shard_key
 from dcnr.session.lineage import Lineage
 from dcnr.store.mirror import starting
 from dcnr.store.mirror.mirror import Mirror
@@ -44,6 +43,7 @@ from dcnr.store.standby.reports import Standbys, WithStandbys
 from dcnr.system import clock
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder
+from dcnr.training.dataset import shard_key
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.port_mapping import PortMapper

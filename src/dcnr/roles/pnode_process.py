@@ -56,13 +56,13 @@ from dcnr.runtime.ports import EventSink, ObjectTransfer
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.worker import ThreadWorker
-from dcnr.session.recipe import LORA_INT8
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.nearby import NearbyTransfer
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder
 from dcnr.system.throttle import Throttle
+from dcnr.training.recipe import LORA_INT8
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.link import BandwidthLimits

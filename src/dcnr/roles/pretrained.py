@@ -72,11 +72,16 @@ def save_pretrained(
     """
     from dcnr.huggingface import write_pretrained
     from dcnr.huggingface.adapters import write_adapter
-    from dcnr.huggingface.model_card import Provenance
+    from dcnr.huggingface.model_card import Provenance, code_span
+    from dcnr.people.provenance import contributions
 
     details: dict[str, Any] = {
         "provenance": Provenance(
-            name=weights.name, origin=weights.origin, lora=weights.lora, base=weights.base, history=weights.provenance()
+            name=weights.name,
+            origin=weights.origin,
+            lora=weights.lora,
+            base=weights.base,
+            contributions=contributions(weights.provenance(), code_span),
         ),
         "tokenizer": weights.tokenizer,
         "chat_template": weights.chat_template,

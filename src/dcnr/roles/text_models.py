@@ -28,9 +28,9 @@ from dcnr.model.network import Network
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
-from dcnr.session.dataset import tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
+from dcnr.training.dataset import tokenizer_key
 
 logger = logging.getLogger(__name__)
 

@@ -25,8 +25,8 @@ from dcnr.roles import gpu
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
-from dcnr.session.recipe import PORTABLE
 from dcnr.system.throttle import Throttle
+from dcnr.training.recipe import PORTABLE
 
 logger = logging.getLogger("dcnr.roles.pnode")
 

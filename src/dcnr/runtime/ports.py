@@ -11,8 +11,8 @@ from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
 from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
-from dcnr.session.dataset import Column, Manifest
 from dcnr.session.pieces import Piece
+from dcnr.training.dataset import Column, Manifest
 
 
 class TensorBackend(Protocol):
@@ -340,7 +340,7 @@ class DataService(ObjectService, Protocol):
 
 
 class Tables(Protocol):
-    """Reader of remote tables, which are not copied into the store (:class:`~dcnr.session.origin.Origin`)."""
+    """Reader of remote tables, which are not copied into the store (:class:`~dcnr.training.origin.Origin`)."""
 
     async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
         """Read a byte range of a shard whose hash was checked; ``length`` ``None`` = to its end. Raises :class:`~dcnr.errors.CorruptObject`

@@ -14,7 +14,7 @@ from dcnr.ids import PeerId, sha256_of
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ObjectTransfer, TensorTable
-from dcnr.session.rows import RowOrder
+from dcnr.training.rows import RowOrder
 
 BUFFERS_MOST = 8
 """Number of sessions with a prefetch buffer; the least recently used buffer is evicted."""

@@ -31,10 +31,10 @@ from dcnr.machine import (
     StoreTaken,
     StoreWeights,
 )
+from dcnr.model.state_format import HEADER_BYTES_MOST, weights_only
 from dcnr.runtime.ports import Store
 from dcnr.session.pieces import cut
 from dcnr.session.release import weights_key
-from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 logger = logging.getLogger(__name__)
 

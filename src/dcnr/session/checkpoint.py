@@ -9,8 +9,8 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import Instance, Sha256, VNodeId, sha256_of
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import field_values, parsing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,11 +14,11 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, SessionId, Sha256, VNodeId, sha256_of
+from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.references import Neighbour
-from dcnr.session.documents import parsing
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 class Kind(StrEnum):

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dcnr.ids import VNodeId
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 def hosted_bytes(

@@ -13,9 +13,10 @@ from typing import Any
 from dcnr.errors import InvalidData
 from dcnr.ids import VNodeId
 from dcnr.model.graph import Definition
-from dcnr.session.columns import Pairs, Wanted, applied
-from dcnr.session.dataset import Manifest, template_sha256
-from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG, Release
+from dcnr.session.release import Release
+from dcnr.training.columns import Pairs, Wanted, applied
+from dcnr.training.dataset import Manifest, template_sha256
+from dcnr.training.release_metadata import SAME_IDS, TOKENIZER_CONFIG
 
 TRAINED = "bpe:"
 """Prefix of the kind of a tokenizer that was trained on the text of its dataset."""

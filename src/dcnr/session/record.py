@@ -9,14 +9,14 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256, sha256_of
+from dcnr.json_documents import field_values
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.protocol.references import RowsRef
-from dcnr.session.columns import reading
-from dcnr.session.documents import field_values
-from dcnr.session.recipe import Recipe
-from dcnr.session.rows import RowOrder, microbatch_rows
+from dcnr.training.columns import reading
+from dcnr.training.recipe import Recipe
+from dcnr.training.rows import RowOrder, microbatch_rows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,15 +21,18 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId, is_sha256, sha256_of
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import Definition, json_bytes
 from dcnr.model.lora import SUFFIX, LoRA, is_lora, lora_in
 from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
-from dcnr.session.columns import Pairs
-from dcnr.session.dataset import TokenizerRef
-from dcnr.session.documents import field_values, parsing
-from dcnr.session.recipe import MIXED, Recipe
 from dcnr.session.record import InitialCheckpoint, Record, check_name
+from dcnr.training.columns import Pairs
+from dcnr.training.dataset import TokenizerRef
+from dcnr.training.release_metadata import (
+    BASE_ID,
+    derived_origin,
+)
 
 FORMAT = 2
 """The newest format of releases that this version reads; see :attr:`Release.format`."""
@@ -37,16 +40,7 @@ CURRENT = "current"
 """A name for the release that was promoted last."""
 VALIDATION = "validation"
 """Key in :attr:`Release.origin` of the validation loss that two operators have computed."""
-BASE_ID = "base_id"
-"""Key in :attr:`Release.origin` of the id of the release to which a LoRA adapter applies."""
-TOKENIZER_CONFIG = "tokenizer_config"
-"""Key in :attr:`Release.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
-but passes this key on."""
-SAME_IDS = "same_ids"
-"""Key in :data:`TOKENIZER_CONFIG` of the hashes of tokenizer files with the same token ids, whose datasets also fit the release."""
 _SOURCE = "release-"
-TEMPLATE_CHARACTERS = 100_000
-"""Longest chat template. Lists of releases contain all of them."""
 
 
 UPLOAD = "releases/write"
@@ -249,18 +243,6 @@ def tokenizer_of(definition: Definition, sha256: str) -> TokenizerRef:
     return TokenizerRef(kind="file", sha256=Sha256(sha256), vocab=max(sizes, default=0))
 
 
-def derived_origin(parent: Release, *, adapter: bool) -> dict[str, str | int]:
-    """Returns the part of :attr:`Release.origin` that follows from the release ``parent``, from which a new one derives: its name, the hub
-    model from which it descends (``base_hub``, ``base_revision``), and id and ``base_name`` of an adapter's base, which is no adapter."""
-    origin: dict[str, str | int] = {"base": parent.name}
-    for key in ("hub", "revision"):
-        if value := parent.origin.get(f"base_{key}" if "base" in parent.origin else key):
-            origin[f"base_{key}"] = value
-    if adapter:
-        origin |= {BASE_ID: parent.base_id or parent.id, "base_name": parent.origin.get("base_name", parent.name)}
-    return origin
-
-
 def trained_origin(session: str, record: Record, step: int, parent: Release | None, data: str) -> dict[str, str | int]:
     """Returns the :attr:`Release.origin` of a checkpoint, with all that a model card needs after the session and its dataset are deleted.
     ``parent``: the release with which the session began. ``data``: the name of the dataset, '' = not known."""
@@ -272,19 +254,6 @@ def trained_origin(session: str, record: Record, step: int, parent: Release | No
         "examples": record.rows_train,
         "recipe": json_bytes(record.recipe.to_json()).decode(),
     }
-
-
-def is_mixed(origin: Mapping[str, str | int]) -> bool:
-    """Whether the :attr:`Release.origin` names a session with ``--exact mixed``, whose weights cannot be recomputed bit for bit."""
-    return f'"exact":"{MIXED}"' in str(origin.get("recipe", ""))
-
-
-def base_precision_of(origin: Mapping[str, str | int]) -> str:
-    """Returns the base precision of the LoRA session that a :attr:`Release.origin` names; '' = it names none that this version can read."""
-    try:
-        return Recipe.from_bytes(str(origin.get("recipe", "")).encode()).base_precision
-    except UsageError:
-        return ""
 
 
 def release_in(source: InitialCheckpoint | None) -> str:

@@ -29,8 +29,8 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.ids import is_sha256, sha256_of
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import field_values, parsing
 
 ENVELOPE_BYTES = 64 << 10
 """Size limit of a signed charter: 600 keys and ids fit."""

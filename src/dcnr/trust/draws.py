@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, sha256_of
+from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import parsing
 
 DRAW = "draw"
 """Signature purpose (domain separator) of a :class:`Draw`."""

@@ -15,9 +15,9 @@ from typing import Any, Protocol
 
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import NetworkId, PeerId, Sha256, VNodeId, sha256_of
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.session.documents import field_values, parsing
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.on_demand import OnDemand

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, sha256_of
+from dcnr.json_documents import field_values
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.session.documents import field_values
 from dcnr.session.log import signed_to_json
 from dcnr.trust.receipts import RECEIPT, StepReceipt
 from dcnr.trust.signatures import Verify, is_signed, may_have

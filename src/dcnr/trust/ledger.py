@@ -18,8 +18,8 @@ from typing import Any
 
 from dcnr.config import Limits
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import field_values, parsing
 from dcnr.trust.coverage import Coverage
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 

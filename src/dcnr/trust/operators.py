@@ -15,8 +15,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import asdict, dataclass
 
 from dcnr.errors import ProtocolError, Refused
+from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
-from dcnr.session.documents import parsing
 
 CERTIFICATE = "certificate"
 """Signature purpose (domain separator) of an :class:`OperatorCertificate`."""

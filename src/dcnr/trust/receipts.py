@@ -13,10 +13,10 @@ from dataclasses import astuple, dataclass, field
 from typing import Any
 
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId, sha256_of
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
 from dcnr.model.network import Segment
 from dcnr.protocol.frames import Direction
-from dcnr.session.documents import field_values, parsing
 
 RECEIPT = "receipt"
 """Signature purpose (domain separator) of a receipt."""

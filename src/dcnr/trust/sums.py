@@ -15,10 +15,10 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import NetworkId, PeerId, SessionId, Sha256, VNodeId, is_sha256, sha256_of
+from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.ranges import Ranges
-from dcnr.session.documents import parsing
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.signatures import Verify, is_signed, may_have

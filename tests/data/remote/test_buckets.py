@@ -15,7 +15,7 @@ from dcnr.config import LIMITS
 from dcnr.data.remote.buckets import Buckets
 from dcnr.errors import CorruptObject, Refused, UsageError
 from dcnr.roles import client as wiring
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 from tests.data.remote.test_files import saved_with_splits
 from tests.data.remote.test_tables import Service, in_place, table
 from tests.s3_server import S3Server

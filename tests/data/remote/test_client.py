@@ -14,7 +14,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.ports import Toolkit
 from dcnr.errors import DCNRError, Refused, Unavailable
 from dcnr.roles import client as wiring
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 from tests.client.fake import FakeNetwork
 from tests.data.remote.test_tables import table
 from tests.data.remote.web_server import WebServer, web_server

@@ -13,15 +13,15 @@ import pytest
 
 from dcnr.client.ports import Prepared
 from dcnr.config import Limits
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.remote.addresses import Permission
 from dcnr.data.remote.direct import DirectTransfer
 from dcnr.data.remote.files import Sources
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.ids import DatasetId, PeerId, SessionId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.session.dataset import Manifest
+from dcnr.training.dataset import Manifest
 from tests.data.remote.test_files import never
 from tests.data.remote.test_tables import QUICK, in_place, misfits, prepared, table
 from tests.data.remote.web_server import WebServer, web_server

@@ -22,7 +22,7 @@ from dcnr.data.remote.files import Sources
 from dcnr.data.text import load_tokenizer
 from dcnr.errors import CorruptObject, InvalidData, NotInThisVersion, Refused, UsageError
 from dcnr.roles import client as wiring
-from dcnr.session.dataset import Manifest, shard_key, tokenizer_key
+from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
 from tests.data.remote.web_server import WebServer, web_server
 
 CSV = b"x,y\n" + b"".join(b"%d,%d\n" % (n, n % 3) for n in range(40))

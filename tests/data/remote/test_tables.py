@@ -30,9 +30,9 @@ from dcnr.ids import DatasetId, Sha256
 from dcnr.protocol.messages import RowsRef
 from dcnr.roles import client as wiring
 from dcnr.session import tokens
-from dcnr.session.dataset import Manifest, shard_key
-from dcnr.session.origin import BLOCK_BYTES
 from dcnr.store.folder import FolderStore
+from dcnr.training.dataset import Manifest, shard_key
+from dcnr.training.origin import BLOCK_BYTES
 from tests.data.remote.test_files import never
 from tests.data.remote.web_server import WebServer, web_server
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from dcnr.ids import Incarnation
 from dcnr.model.graph import json_bytes
 from dcnr.runtime.ports import Store
-from dcnr.session import dataset, release
+from dcnr.session import release
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import (
     Author,
@@ -22,11 +22,12 @@ from dcnr.session.log import (
     object_key,
     record_key,
 )
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
 from dcnr.store.opening import open_other, open_store
+from dcnr.training import dataset
+from dcnr.training.recipe import Recipe
 
 OPEN = partial(open_other, {})
 AUTHOR = Author(peer="a" * 32, incarnation=Incarnation(boot=1, nonce="n"))

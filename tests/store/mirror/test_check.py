@@ -9,8 +9,8 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.session import dataset
 from dcnr.session.log import log_key, record_key
+from dcnr.training import dataset
 from tests.store.mirror.stores import Session, add_dataset, copied, pair, path, sha256
 
 MEMBER, CHARTER = "community/members/a", "charter/00000000000000000001"

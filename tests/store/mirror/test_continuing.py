@@ -13,7 +13,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import Refused
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.session import dataset, release
+from dcnr.session import release
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Kind
 from dcnr.session.record import InitialCheckpoint
@@ -24,6 +24,7 @@ from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.mirror.logs import ReplayedLog
 from dcnr.store.mirror.starting import refuse_if_continued
 from dcnr.store.opening import open_store
+from dcnr.training import dataset
 from tests.store.mirror.stores import OPEN, Session, add_dataset, add_release, copied, pair, path, sha256
 
 PEER = "b" * 32

@@ -14,13 +14,14 @@ from dcnr.config import LIMITS
 from dcnr.dataservice.service import DataService
 from dcnr.errors import StoreUnavailable, UsageError
 from dcnr.model.graph import json_bytes
-from dcnr.session import dataset, release
+from dcnr.session import release
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.log import Kind, log_key
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.checking import check
 from dcnr.store.mirror.mirror import Mirror
 from dcnr.store.opening import mirror_url, open_store
+from dcnr.training import dataset
 from dcnr.trust import evidence
 from tests.store.mirror.stores import OPEN, Session, add_dataset, add_release, copied, pair, path, sha256
 

@@ -14,9 +14,9 @@ from dcnr.errors import DCNRError
 from dcnr.people.documents import without_passages
 from dcnr.people.submissions import DATASET
 from dcnr.platform.shell import quote
-from dcnr.session.dataset import Manifest
 from dcnr.session.record import NAME_CHARACTERS, Record
 from dcnr.session.release import CURRENT, release_in
+from dcnr.training.dataset import Manifest
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import duration, number, print_fields, print_table, say, size
 from dcnr.ids import PeerId, VNodeId
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 if TYPE_CHECKING:
     from dcnr.membership.names import Names

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 def predictions(net: Client, outputs: Outputs) -> dict[str, list[str]]:
     """Returns each example's most probable label, by target column. Empty for other models, initial weights, or a deleted dataset."""
-    from dcnr.session.columns import applied
-    from dcnr.session.dataset import Manifest
     from dcnr.session.record import Record
+    from dcnr.training.columns import applied
+    from dcnr.training.dataset import Manifest
 
     if not outputs.session or not outputs.step:
         return {}

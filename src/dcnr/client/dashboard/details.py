@@ -11,8 +11,8 @@ from dcnr.client.requests import Requests
 from dcnr.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.session.dataset import IGNORED_TARGET, Column, Manifest, Shard, shard_key
 from dcnr.session.record import Record
+from dcnr.training.dataset import IGNORED_TARGET, Column, Manifest, Shard, shard_key
 
 SAMPLES, SAMPLE_TOKENS, SAMPLE_COLUMNS, SAMPLE_VALUES = 4, 120, 8, 6
 

@@ -14,8 +14,9 @@ from dcnr.config import Limits
 from dcnr.membership.names import Names
 from dcnr.protocol import messages as m
 from dcnr.session.events import REQUESTED, parse
-from dcnr.session.recipe import NOT_REPEATABLE
-from dcnr.session.release import CURRENT, ReleaseInfo, is_mixed, release_in
+from dcnr.session.release import CURRENT, ReleaseInfo, release_in
+from dcnr.training.recipe import NOT_REPEATABLE
+from dcnr.training.release_metadata import is_mixed
 
 _UNLISTED = ("recipe", "base_id", "base_name", "base_hub", "base_revision", "examples")
 """Parts of a release's origin that only the page of its provenance shows."""

@@ -16,8 +16,8 @@ from dcnr.client.requests import Requests
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import Incarnation
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import Manifest
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest
 
 logger = logging.getLogger(__name__)
 

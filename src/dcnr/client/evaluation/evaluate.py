@@ -25,10 +25,10 @@ from dcnr.inference.detokenizer import decoded
 from dcnr.model.analysis import analyse
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.positions import declared_length
-from dcnr.session.chat import Example
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.numbering import Learned
 from dcnr.session.record import Record
+from dcnr.training.chat import Example
 
 _EXPONENT_MOST = math.log(sys.float_info.max)
 

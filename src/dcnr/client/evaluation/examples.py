@@ -13,10 +13,10 @@ from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UnknownName, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
-from dcnr.session.chat import Example
-from dcnr.session.columns import Choice, Wanted
-from dcnr.session.dataset import Manifest, shard_key
 from dcnr.session.numbering import Learned
+from dcnr.training.chat import Example
+from dcnr.training.columns import Choice, Wanted
+from dcnr.training.dataset import Manifest, shard_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

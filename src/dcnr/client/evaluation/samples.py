@@ -15,8 +15,8 @@ from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
 from dcnr.inference.special_tokens import end_tokens, named_tokens
 from dcnr.protocol.inference import Sampling
-from dcnr.session.chat import Example
 from dcnr.session.release import Release
+from dcnr.training.chat import Example
 
 ANSWER_TOKENS = 48
 """Longest answer of a sample: a few lines, which take a small model some seconds on one core."""

@@ -14,7 +14,7 @@ from dcnr.client.inference import Answers
 from dcnr.config import Limits
 from dcnr.errors import ComputeError, NoCapacity, ProtocolError, Unavailable, UsageError
 from dcnr.inference.validation import TOO_LONG
-from dcnr.session.chat import Example
+from dcnr.training.chat import Example
 
 _OPEN_PER_REPLICA = 4
 """Examples in flight on each replica: enough to fill its batches while results travel."""

@@ -17,7 +17,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
 from dcnr.model.node_type import Settings
 from dcnr.model.types import CATALOGUE
-from dcnr.session.recipe import Recipe, grad_scale
+from dcnr.training.recipe import Recipe, grad_scale
 
 HERE = ""
 """Host name of the VNodes that this process computes."""

@@ -10,8 +10,8 @@ from typing import Any
 
 from dcnr.data.text.tokenizer import Tokenizer
 from dcnr.inference.special_tokens import end_tokens, named_tokens
-from dcnr.people.documents import HAS_PASSAGES, UNMARKED_INSTRUCTION
-from dcnr.session.release import Release
+from dcnr.training.chat import HAS_PASSAGES, UNMARKED_INSTRUCTION
+from dcnr.training.release_metadata import ReleaseMetadata
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,7 +20,7 @@ class ChatFormat:
     :attr:`named` tokens, and tokenizing the text as a prompt."""
 
     tokenizer: Tokenizer
-    release: Release | None
+    release: ReleaseMetadata | None
     """The release itself, or the one from which a session started; it has the chat template and generation defaults."""
 
     @property

@@ -23,7 +23,7 @@ from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch, reas
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.chat.tools import reads_tools, shows_calls, with_template_ids
 from dcnr.inference.special_tokens import document_separator
-from dcnr.session.chat import Example
+from dcnr.training.chat import Example
 
 BATCH_CHARACTERS = 1_000_000
 """Text that is rendered and tokenized at once, the copies of the template included. Tokenizing takes 100 bytes per character."""

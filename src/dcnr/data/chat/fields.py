@@ -8,8 +8,8 @@ from pathlib import Path
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.platform.shell import quote
-from dcnr.session.columns import spelled
-from dcnr.session.dataset import listed
+from dcnr.training.columns import spelled
+from dcnr.training.dataset import listed
 
 ADVICE = "Examples for a chat model need its chat template: use `dcnr train RELEASE --data FILE`, or `dcnr data add FILE --like RELEASE`"
 USUAL = {

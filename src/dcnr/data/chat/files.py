@@ -24,8 +24,8 @@ from dcnr.data.tables.dialect import SEPARATORS, UNQUOTED, Dialect
 from dcnr.data.tables.encoding import UTF8, encoding_of, open_text, wide_encoding
 from dcnr.data.text import json_records, parquet_records
 from dcnr.data.text.sniffing import other_kind
-from dcnr.dataservice.file_kinds import COMPRESSED, NUMPY, common_kind, kind_of
 from dcnr.errors import InvalidData
+from dcnr.model.io.file_kinds import COMPRESSED, NUMPY, common_kind, kind_of
 
 RECORD_BYTES_MOST = 16 << 20
 """Memory limit for the text of one record of a JSON or csv file. A character takes 1 to 4 bytes."""

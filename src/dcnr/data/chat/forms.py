@@ -14,7 +14,7 @@ from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_cal
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
 from dcnr.inference.chat.output import REASONING_KEYS
-from dcnr.people.documents import HAS_PASSAGES
+from dcnr.training.chat import HAS_PASSAGES
 
 Message = dict[str, Any]
 

@@ -18,16 +18,16 @@ from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.chat.examples import NO_ANSWER, ChatTokenizer, Tokenized
 from dcnr.data.chat.records import Conversation
 from dcnr.data.chat.targets import Remark
+from dcnr.data.preparation import SHARED, SHARED_REMEDY, PreparedDataset, check_split
 from dcnr.data.text.prepare import Progress
 from dcnr.data.text.token_files import StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import load_tokenizer
-from dcnr.dataservice.preparation import SHARED, SHARED_REMEDY, PreparedDataset, check_split
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
-from dcnr.session.chat import HELD_OUT_MOST, Example, counts, default_held_out, preview
-from dcnr.session.dataset import (
+from dcnr.training.chat import HELD_OUT_MOST, Example, counts, default_held_out, preview
+from dcnr.training.dataset import (
     IGNORED_TARGET,
     ChatCounts,
     Column,
@@ -40,7 +40,7 @@ from dcnr.session.dataset import (
     token_columns,
     tokenizer_key,
 )
-from dcnr.session.release import Release
+from dcnr.training.release_metadata import ReleaseMetadata
 
 SHARD_BYTES = 4 << 20
 SHOWN_LOCATIONS = 3
@@ -136,7 +136,7 @@ def prepare_chats(
     *,
     name: str,
     tokenizer_data: bytes,
-    release: Release | None,
+    release: ReleaseMetadata | None,
     context: int,
     positions: int | None = None,
     split: float | None = None,

@@ -28,11 +28,11 @@ from dcnr.data.chat.marks import RECORD_MARKS, is_boolean, is_off
 from dcnr.data.chat.resemblance import resemble_examples
 from dcnr.data.chat.tool_calls import TOOL_FIELDS, link_calls
 from dcnr.data.remote.splits import is_note
-from dcnr.dataservice.file_kinds import PARQUET, RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
 from dcnr.inference.chat.output import REASONING_KEYS
-from dcnr.session.columns import spelled
-from dcnr.session.dataset import listed
+from dcnr.model.io.file_kinds import PARQUET, RECORDS, SEPARATED
+from dcnr.training.columns import spelled
+from dcnr.training.dataset import listed
 
 GLANCED_RECORDS = 20
 """Number of records from which :func:`is_chat` decides."""
@@ -49,7 +49,7 @@ class Conversation:
 
     messages: tuple[Message, ...]
     """Each has a ``role`` (system, user, assistant or tool) and a ``content``, which may be empty. An answer may have reasoning and
-    ``tool_calls``, and may be :data:`~.marks.MASKED`. A question may have :data:`~dcnr.people.documents.HAS_PASSAGES`."""
+    ``tool_calls``, and may be :data:`~.marks.MASKED`. A question may have :data:`~dcnr.training.chat.HAS_PASSAGES`."""
     where: str
     """The file and the line or row of the example, for messages."""
     tools: Sequence[Mapping[str, Any]] = ()

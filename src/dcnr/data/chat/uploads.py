@@ -10,8 +10,8 @@ from pathlib import Path, PurePosixPath
 from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import read_conversations
 from dcnr.data.compressed import is_compressed
-from dcnr.dataservice.file_kinds import RECORDS, SEPARATED
 from dcnr.errors import InvalidData, UsageError
+from dcnr.model.io.file_kinds import RECORDS, SEPARATED
 from dcnr.people.examples import RatedExample, check_batch
 
 _EXTENSIONS = (*SEPARATED, *RECORDS, ".json", ".txt")

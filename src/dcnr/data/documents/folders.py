@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from dcnr.data.documents.passages import clean
-from dcnr.dataservice.file_kinds import is_of_program
 from dcnr.errors import InvalidData
+from dcnr.model.io.file_kinds import is_of_program
 from dcnr.platform.durable import read_file, replace_whole
 
 

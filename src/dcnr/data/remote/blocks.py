@@ -9,7 +9,7 @@ from collections.abc import Callable
 from threading import Lock
 
 from dcnr.errors import CorruptObject
-from dcnr.session.origin import OriginFile
+from dcnr.training.origin import OriginFile
 
 Read = Callable[[str, int, int, int], bytes]
 """Reads a byte range of a remote file: (URI, file size, start, length), as :meth:`dcnr.data.remote.files.Sources.read` does."""

@@ -27,7 +27,7 @@ from dcnr.ids import PeerId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, ObjectTransfer, TensorTable
-from dcnr.session.dataset import Manifest, shard_key
+from dcnr.training.dataset import Manifest, shard_key
 
 logger = logging.getLogger(__name__)
 _MANIFESTS_KEPT = 16

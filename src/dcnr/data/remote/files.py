@@ -19,9 +19,9 @@ from dcnr.data.remote.remote_file import UNKNOWN, RemoteFile
 from dcnr.data.remote.saved import belonging, below, check_selected, saved_files
 from dcnr.data.remote.splits import Splits, splits
 from dcnr.data.remote.web import Web, WebPage, shown
-from dcnr.dataservice.file_kinds import is_data, is_of_program
 from dcnr.errors import InvalidData, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.installation import extra_command
+from dcnr.model.io.file_kinds import is_data, is_of_program
 from dcnr.model.memory import mb
 from dcnr.platform.durable import portable_name
 

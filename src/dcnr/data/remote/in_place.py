@@ -11,14 +11,14 @@ from pathlib import Path
 import numpy as np
 
 from dcnr.config import LIMITS
+from dcnr.data.preparation import PreparedDataset
 from dcnr.data.remote.blocks import BlockCache
 from dcnr.data.remote.files import Files
 from dcnr.data.remote.tables import ShardMaker, runs
-from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
-from dcnr.session.dataset import Manifest, shard_key
-from dcnr.session.origin import BLOCK_BYTES, Origin, OriginFile
+from dcnr.training.dataset import Manifest, shard_key
+from dcnr.training.origin import BLOCK_BYTES, Origin, OriginFile
 
 
 def in_place(prepared: PreparedDataset, files: Files) -> PreparedDataset | None:

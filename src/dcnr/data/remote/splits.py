@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-from dcnr.dataservice.file_kinds import is_data, kind_of
 from dcnr.errors import InvalidData, UsageError
+from dcnr.model.io.file_kinds import is_data, kind_of
 
 _SPLITS = {
     "train": "train",

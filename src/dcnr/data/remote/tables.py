@@ -29,8 +29,8 @@ from dcnr.data.remote.shard_cache import Claim, ShardCache
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
 from dcnr.ids import Sha256
 from dcnr.installation import extra_command
-from dcnr.session.dataset import Column, Manifest
-from dcnr.session.origin import Origin, OriginFile
+from dcnr.training.dataset import Column, Manifest
+from dcnr.training.origin import Origin, OriginFile
 
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")

@@ -17,7 +17,7 @@ from dcnr.data.tables.dialect import AnotherDialect
 from dcnr.data.tables.series import MISSING_REMEDY, MISSING_TEXTS, Series, composed, missing_label, numbered
 from dcnr.errors import InvalidData
 from dcnr.platform.shell import quote
-from dcnr.runtime.conversion import changed
+from dcnr.training.conversion import changed
 
 WHOLE = re.compile(r"[+-]?[0-9]+")
 DIGITS = re.compile(r"([+-]?[0-9]+)(?:\.0*)?")

@@ -15,9 +15,9 @@ from numpy.typing import NDArray
 from dcnr.data.tables.advice import left_out
 from dcnr.data.tables.series import Arrays
 from dcnr.errors import InvalidData
-from dcnr.runtime.conversion import changed, converted, exactly, standard
-from dcnr.session.columns import RANGE
-from dcnr.session.dataset import listed
+from dcnr.training.columns import RANGE
+from dcnr.training.conversion import changed, converted, exactly, standard
+from dcnr.training.dataset import listed
 
 FEWER_DIGITS = "write the column with fewer digits, such as in thousands"
 

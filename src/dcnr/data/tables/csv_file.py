@@ -35,7 +35,7 @@ from dcnr.data.tables.series import Contents, Series, TableOptions, index_notes
 from dcnr.errors import InvalidData
 from dcnr.model.types import fewer
 from dcnr.platform.shell import quote
-from dcnr.session.dataset import listed
+from dcnr.training.dataset import listed
 
 ARROW_BYTES = 1 << 20
 """Size from which csv files are read by pyarrow. For smaller ones, importing it takes longer than reading them."""

@@ -15,8 +15,8 @@ from typing import Any
 
 from dcnr.data.tables.encoding import UTF8, WINDOWS, encoding_of, open_text
 from dcnr.data.tables.series import composed
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
+from dcnr.model.io.file_kinds import POINTED, POINTER
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 """The column separators that are detected in csv files, with their names for messages."""

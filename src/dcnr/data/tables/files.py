@@ -21,12 +21,12 @@ from dcnr.data.tables.dialect import dialect_of
 from dcnr.data.tables.numpy_files import UNREADABLE, read_numpy, unreadable
 from dcnr.data.tables.parquet import read_parquet, uncompressed_bytes
 from dcnr.data.tables.series import MISSING_REMEDY, Arrays, Contents, Series, TableOptions, composed, numbered
-from dcnr.dataservice.file_kinds import NUMPY, PARQUET, SEPARATED
 from dcnr.errors import InvalidData
+from dcnr.model.io.file_kinds import NUMPY, PARQUET, SEPARATED
 from dcnr.model.types import fewer
 from dcnr.platform.shell import quote
-from dcnr.runtime.conversion import converted, exactly
-from dcnr.session.dataset import kept_name, listed
+from dcnr.training.conversion import converted, exactly
+from dcnr.training.dataset import kept_name, listed
 
 MEMORY_FACTOR = 4
 """Memory that a table needs at its peak, relative to the size of its files (measured: 2 to 5)."""

@@ -12,8 +12,8 @@ from typing import Any, BinaryIO
 import numpy as np
 
 from dcnr.data.tables.series import Arrays, Contents, Series, TableOptions, composed, index_notes, labelled
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
+from dcnr.model.io.file_kinds import POINTED, POINTER
 
 UNREADABLE = (
     *(OSError, ValueError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error),

@@ -16,7 +16,7 @@ from dcnr.data.tables.series import MISSING_REMEDY, Contents, Series, TableOptio
 from dcnr.errors import InvalidData, UsageError
 from dcnr.installation import extra_command
 from dcnr.platform.shell import quote
-from dcnr.session.dataset import listed
+from dcnr.training.dataset import listed
 
 
 def read_parquet(path: Path, options: TableOptions) -> Contents:

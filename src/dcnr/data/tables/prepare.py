@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from dcnr.data.preparation import PreparedDataset, check_split, held_out, shard_of, shared_rows
 from dcnr.data.tables.combined import FEWER_DIGITS
 from dcnr.data.tables.files import Table, complete, joined, read_tables
 from dcnr.data.tables.series import Contents, Series, TableOptions, composed, index_notes, labelled, shown_labels
-from dcnr.dataservice.preparation import PreparedDataset, check_split, held_out, shard_of, shared_rows
 from dcnr.errors import InvalidData
-from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly, standard
-from dcnr.session.dataset import IGNORED_TARGET, Classes, Column, Ignored, Manifest, Shard, Split, kept_name, listed
+from dcnr.training.conversion import ROUNDING_REMEDY, exactly, standard
+from dcnr.training.dataset import IGNORED_TARGET, Classes, Column, Ignored, Manifest, Shard, Split, kept_name, listed
 
 SHARD_COLUMN_BYTES = 8 << 20
 

@@ -9,8 +9,8 @@ from dcnr.data.tables import numpy_files
 from dcnr.data.tables.combined import combined, sources
 from dcnr.data.tables.files import column_names, read_table
 from dcnr.data.tables.series import DROP_REMEDY, MISSING_REMEDY, Arrays, TableOptions, spelled_keys, spelled_part
-from dcnr.dataservice.file_kinds import PARQUET, SEPARATED
 from dcnr.errors import InvalidData, UsageError
+from dcnr.model.io.file_kinds import PARQUET, SEPARATED
 
 ARRAYS = ".npz"
 KINDS = (ARRAYS, *SEPARATED, *PARQUET)

@@ -13,8 +13,8 @@ from numpy.typing import NDArray
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.types import nearest
-from dcnr.session.columns import RANGE, spelled
-from dcnr.session.dataset import listed
+from dcnr.training.columns import RANGE, spelled
+from dcnr.training.dataset import listed
 
 Arrays = dict[str, NDArray[np.generic]]
 _Value = TypeVar("_Value")

@@ -15,10 +15,10 @@ from dcnr.data.chat.fields import ADVICE, has_chat, mentions_chat
 from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.text import json_records, parquet_records
 from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
-from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.file_encoding import MARKS
-from dcnr.session.columns import spelled
+from dcnr.model.io.file_kinds import DATA, MARKUP, common_kind, kind_of
+from dcnr.training.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
 """Characters per chunk in which the documents of a text dataset are streamed, to bound memory."""

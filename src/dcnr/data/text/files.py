@@ -8,8 +8,8 @@ import sysconfig
 from collections.abc import Sequence
 from pathlib import Path, PurePath
 
-from dcnr.dataservice.file_kinds import COMPRESSED, is_of_program
 from dcnr.errors import InvalidData, NotInThisVersion, UnknownName
+from dcnr.model.io.file_kinds import COMPRESSED, is_of_program
 
 PYTHON_CORPUS_BYTES_MIN = 5_000_000
 

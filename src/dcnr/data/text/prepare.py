@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from dcnr.config import LIMITS
+from dcnr.data.preparation import PreparedDataset, check_split
 from dcnr.data.text.documents import Chunk, Corpus, Unreadable
 from dcnr.data.text.encoding import encode
 from dcnr.data.text.files import data_files, default_name
@@ -21,11 +22,10 @@ from dcnr.data.text.splitting import CorpusScan, HoldOut, hashed, survey
 from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import BYTE_TOKENS, Tokenizer, Unsuitable, byte_tokenizer, load_tokenizer, train_tokenizer
 from dcnr.data.text.unreadable import all_unreadable, readable
-from dcnr.dataservice.preparation import PreparedDataset, check_split
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import Sha256
 from dcnr.inference.special_tokens import document_separator
-from dcnr.session.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, tokenizer_key
+from dcnr.training.dataset import VALIDATION_SPLIT, Column, Manifest, Split, TokenizerRef, tokenizer_key
 
 TRAINING_BYTES = 2_000_000
 TRAINING_BYTES_PER_TOKEN = 500

@@ -7,7 +7,7 @@ import re
 import unicodedata
 
 from dcnr.data.tables.dialect import is_number
-from dcnr.dataservice.file_kinds import POINTED, POINTER
+from dcnr.model.io.file_kinds import POINTED, POINTER
 
 RECOGNIZED_BYTES = 4096
 """Bytes at the start of a file from which its encoding is guessed."""

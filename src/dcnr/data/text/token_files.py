@@ -15,7 +15,7 @@ import numpy as np
 from dcnr.data.text.tokenizer import Tokens
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
-from dcnr.session.dataset import Column, Shard, shard_key
+from dcnr.training.dataset import Column, Shard, shard_key
 
 SHARD_TOKENS = 4_000_000
 

@@ -21,9 +21,9 @@ import tokenizers
 from numpy.typing import NDArray
 from tokenizers import decoders, models, pre_tokenizers, trainers
 
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.inference.special_tokens import default_separator, steps
+from dcnr.model.io.file_kinds import POINTED, POINTER
 
 TRAINING_PIECE_CHARACTERS = 1 << 16
 WORD_CHARACTERS_MOST = 4096

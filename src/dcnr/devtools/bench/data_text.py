@@ -94,8 +94,8 @@ async def _served(folder: Path, rounds: int) -> list[float]:
     from dcnr.dataservice.service import DataService
     from dcnr.protocol.messages import RowsRef
     from dcnr.session import tokens
-    from dcnr.session.dataset import Manifest
     from dcnr.store.folder import FolderStore
+    from dcnr.training.dataset import Manifest
 
     secret = bytes(16)
     service = DataService(FolderStore(folder), secret, time.monotonic)
@@ -124,7 +124,7 @@ async def _in_one(data: bytes) -> AsyncIterator[bytes]:
 def prepare(file: str, tokenizer: str) -> Iterator[dict[str, float]]:
     """Prepare a dataset as DCNR does. Yields the bytes of text, the seconds of the whole preparation, and the peak memory."""
     from dcnr.data.text import prepare_text
-    from dcnr.session.dataset import Manifest
+    from dcnr.training.dataset import Manifest
 
     begun = time.monotonic()
     prepared = prepare_text(file, tokenizer=tokenizer)

@@ -16,7 +16,6 @@ from statistics import NormalDist, fmean, median
 from typing import Any
 
 from dcnr.client.blocking import Client
-from dcnr.client.defaults import DataSize, batches
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.devtools.bench import finetune_quality
@@ -48,8 +47,9 @@ from dcnr.planning.session import session_forecast
 from dcnr.planning.training import Plan, plan_training
 from dcnr.roles.capabilities import default_memory_bytes
 from dcnr.roles.serving import chosen_target
-from dcnr.session.chat import Example
-from dcnr.session.rows import dataset_row
+from dcnr.training.chat import Example
+from dcnr.training.defaults import DataSize, batches
+from dcnr.training.rows import dataset_row
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

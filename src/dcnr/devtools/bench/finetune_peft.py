@@ -12,8 +12,8 @@ from typing import Any
 from dcnr.devtools.bench.processes import peak_bytes, prepare_baseline, replies
 from dcnr.model.lora import LoRA
 from dcnr.platform.allocator import return_freed_memory
-from dcnr.session.dataset import IGNORED_TARGET
 from dcnr.system.memory import available_bytes
+from dcnr.training.dataset import IGNORED_TARGET
 
 Example = tuple[Sequence[int], Sequence[bool]]
 """The tokens of an example, and whether each counts in the loss."""

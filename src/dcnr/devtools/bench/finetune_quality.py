@@ -19,9 +19,9 @@ from dcnr.devtools.bench.harness import Figure, figure, reopened
 from dcnr.devtools.bench.processes import JsonChild
 from dcnr.model.lora import INT8, LoRA
 from dcnr.roles.pretrained import pretrained
-from dcnr.session.chat import Example
 from dcnr.session.record import Record
-from dcnr.session.rows import dataset_row
+from dcnr.training.chat import Example
+from dcnr.training.rows import dataset_row
 
 STEPS, BATCH, CONTEXT = 300, 2, 40
 GOAL = 1.01

@@ -72,7 +72,7 @@ def train(
 
     from dcnr.model import templates
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import OPTIMIZERS, Cosine, Recipe
+    from dcnr.training.recipe import OPTIMIZERS, Cosine, Recipe
 
     class Accident(Trainer):
         """A trainer with a gradient spike in the first microbatch after half of the steps."""

@@ -38,7 +38,7 @@ def train_one_step(form: str, rows: int, dim: int) -> Iterator[int]:
     from dcnr.model.builder import Graph
     from dcnr.model.rewrite import TRAINING
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import Recipe
+    from dcnr.training.recipe import Recipe
 
     graph = Graph("head")
     hidden = graph.embedder(

@@ -25,9 +25,9 @@ from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.roles.gpu import GpuProcess
 from dcnr.runtime.tensors import CountedTable
-from dcnr.session.recipe import MIXED, AdamW, Constant, Recipe
 from dcnr.session.record import Record
 from dcnr.system.home import HomeObjects
+from dcnr.training.recipe import MIXED, AdamW, Constant, Recipe
 from dcnr.trust.tolerance import loss_distance, may_be_rounding
 
 SUMS = (0,), (1,), (2, 3), (4, 5, 6, 7)

@@ -45,7 +45,7 @@ def _train(portable: bool) -> Iterator[float | str]:
     """In a child process: reply to each request with the seconds of one step, or with the hash of the model that is compared."""
     prepare(1, portable=portable)
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import Recipe
+    from dcnr.training.recipe import Recipe
 
     trainer = Trainer(
         templates.gpt(**MODEL),
@@ -63,7 +63,7 @@ def _train(portable: bool) -> Iterator[float | str]:
 
 def _trained_state_sha256() -> str:
     from dcnr.oracle import Trainer
-    from dcnr.session.recipe import PORTABLE, AdamW, Recipe
+    from dcnr.training.recipe import PORTABLE, AdamW, Recipe
 
     trainer = Trainer(
         templates.gpt(**COMPARED),

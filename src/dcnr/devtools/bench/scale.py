@@ -26,7 +26,7 @@ from dcnr.planning.candidates import as_candidate
 from dcnr.planning.forecast import placement_problem
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.runtime.switch import Switch
-from dcnr.session.recipe import AdamW, Constant, Recipe
+from dcnr.training.recipe import AdamW, Constant, Recipe
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 4096, "context": 128}
 ROWS = 8

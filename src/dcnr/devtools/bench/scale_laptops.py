@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from dcnr.client.defaults import DataSize
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.devtools.bench import scale_simulated as scenario
@@ -19,6 +18,7 @@ from dcnr.model.lora import INT8, LoRA
 from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import plan_training
+from dcnr.training.defaults import DataSize
 
 CONFIG: dict[str, Any] = {
     "model_type": "llama",

@@ -20,8 +20,8 @@ from dcnr.model.network import Network, Segment
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.oracle import Trainer, network_of
 from dcnr.protocol.messages import Direction
-from dcnr.session.columns import reading
-from dcnr.session.recipe import AdamW, Recipe
+from dcnr.training.columns import reading
+from dcnr.training.recipe import AdamW, Recipe
 from dcnr.trust.tolerance import tolerance
 
 ROWS = 4

@@ -29,7 +29,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Placed, StepDone
-from dcnr.session.recipe import AdamW, Constant
+from dcnr.training.recipe import AdamW, Constant
 
 PNODES = 2
 MODEL: dict[str, Any] = {"layers": 8, "dim": 512, "heads": 8, "vocab": 8192, "context": 128, "tied": False}

@@ -30,7 +30,7 @@ from dcnr.model import templates
 from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
 from dcnr.pnode.audit.misbehavior_names import NOISE, TEXTS
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.recipe import AdamW
+from dcnr.training.recipe import AdamW
 
 SEEDS = 20
 INTERVAL = 5

@@ -56,8 +56,8 @@ def demo(
     from dcnr.model.io.yaml_file import dump_network
     from dcnr.roles.client import connect
     from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.session.dataset import Manifest
-    from dcnr.session.recipe import Recipe
+    from dcnr.training.dataset import Manifest
+    from dcnr.training.recipe import Recipe
 
     steps = steps or (LIAR_STEPS if liar else STEPS)
     Recipe(steps=steps, seed=seed)  # Refuse a wrong seed before any process is started.
@@ -102,7 +102,7 @@ def demo(
 
 def train(net: Client, network: str, dataset: str, steps: int, seed: int) -> Run:
     """Start the demo's session."""
-    from dcnr.session.recipe import Cosine, Muon
+    from dcnr.training.recipe import Cosine, Muon
 
     return net.train(
         network,

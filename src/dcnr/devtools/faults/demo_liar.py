@@ -33,7 +33,7 @@ from dcnr.session.events import (
     SessionEvent,
     StepDone,
 )
-from dcnr.session.recipe import AdamW
+from dcnr.training.recipe import AdamW
 from dcnr.trust.recomputation import RecomputationVerdict
 from dcnr.trust.verdict import FAILED, PASSED
 from dcnr.verification.session import collect, recompute

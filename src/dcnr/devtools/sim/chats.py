@@ -6,7 +6,7 @@ import struct
 from collections.abc import Sequence
 
 from dcnr.ids import Sha256, sha256_of
-from dcnr.session.dataset import (
+from dcnr.training.dataset import (
     IGNORED_TARGET,
     ChatCounts,
     Ignored,

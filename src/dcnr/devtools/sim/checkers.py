@@ -33,9 +33,9 @@ from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import KINDS
 from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
 from dcnr.session.notices import NOTICES
-from dcnr.session.recipe import LORA_INT8, Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import weights_key
+from dcnr.training.recipe import LORA_INT8, Recipe
 from dcnr.trust.receipts import StepReceipt
 
 OnEntry = Callable[[str, int, str], None]

@@ -18,9 +18,9 @@ from dcnr.model.metrics import classifier, top_k
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.protocol.messages import Direction
-from dcnr.session.columns import reading
-from dcnr.session.recipe import Recipe, grad_scale, step_loss
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.columns import reading
+from dcnr.training.recipe import Recipe, grad_scale, step_loss
+from dcnr.training.rows import microbatch_rows
 
 Digest = str
 NAN = "~"

@@ -20,8 +20,8 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.placement.data_parallel import ModelCosts
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.session.recipe import Recipe
-from dcnr.session.rows import microbatch_rows
+from dcnr.training.recipe import Recipe
+from dcnr.training.rows import microbatch_rows
 
 SUM, UPDATE, WEIGHTS, STATE, BASE = "sum", "update", "weights", "state", "base"
 """Kinds of simulated objects: a gradient sum, a weight update, full weights, a VNode's state, and frozen weights of a release."""

@@ -15,7 +15,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import SessionId, is_temporary
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, Kind
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 MOVE_STEPS = 8
 """Steps that a session may begin before it hands over a leaving host's VNodes: during the placement search, during a running snapshot or

@@ -29,10 +29,10 @@ from dcnr.errors import Refused, StoreError
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.release import entry_key
 from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
+from dcnr.training.dataset import manifest_key, shard_key, tokenizer_key
 
 S = 1_000_000
 LOSSES = ("gone", "eroded", "alive")

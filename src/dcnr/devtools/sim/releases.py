@@ -14,8 +14,8 @@ from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
-from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release, WeightsObject, description_key, entry_key, weights_key
+from dcnr.training.dataset import TokenizerRef
 
 SERVED: Final = ("answers one", "answers two")
 """Names of the releases that the inference clients use. The first one is the current one."""

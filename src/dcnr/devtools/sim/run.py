@@ -30,8 +30,8 @@ from dcnr.orchestrator.placement.problem import Candidate, Problem, training_pro
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key
-from dcnr.session.recipe import FEATURES, LORA_INT8
+from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key
+from dcnr.training.recipe import FEATURES, LORA_INT8
 
 ROWS_TRAIN = 50
 WHOLE = Only()

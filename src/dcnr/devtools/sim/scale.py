@@ -38,9 +38,9 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import Manifest, manifest_key
 from dcnr.session.events import LAST_KINDS, Finished, Placed, StepDone, parse
-from dcnr.session.recipe import Recipe
+from dcnr.training.dataset import Manifest, manifest_key
+from dcnr.training.recipe import Recipe
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
 """Bandwidth of the orchestrator, which has the store."""

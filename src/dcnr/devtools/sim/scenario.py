@@ -17,7 +17,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
-from dcnr.session.recipe import MIXED, Recipe
+from dcnr.training.recipe import MIXED, Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,7 +18,7 @@ from dcnr.model.int8_memory import checkpoint_bytes, packed_bytes
 from dcnr.model.network import Segment
 from dcnr.pnode import tasks
 from dcnr.protocol.messages import Deviation
-from dcnr.session.recipe import Recipe, grad_scale
+from dcnr.training.recipe import Recipe, grad_scale
 from dcnr.trust.bounds import TensorMeasure
 from dcnr.trust.tolerance import SKETCH
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -26,15 +26,15 @@ from dcnr.huggingface.gguf.usual_templates import usual_format
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
-from dcnr.ids import VNodeId, sha256_of
+from dcnr.ids import VNodeId
 from dcnr.inference.chat.templates import PLAIN
 from dcnr.inference.special_tokens import END_OF_TURN
 from dcnr.model.analysis import analyse
 from dcnr.model.network import VNodeInfo
 from dcnr.model.positions import declared_length
+from dcnr.model.state_format import encode_header, weight_entry
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
-from dcnr.session.release import TEMPLATE_CHARACTERS, TOKENIZER_CONFIG, ReleaseInfo
-from dcnr.session.state_format import encode_header, weight_entry
+from dcnr.training.release_metadata import TEMPLATE_CHARACTERS, TOKENIZER_CONFIG
 
 _CHUNK_BYTES = 1 << 22
 """Size of the rows that are read at once, so that a tensor is in memory only as part of its VNode's object."""
@@ -70,21 +70,8 @@ class GgufImport(ModelDescription):
         origin = {**model._source.origin(), **self.origin}
         return replace(model, origin=origin, chat_template=self.chat_template, remarks=self.remarks)
 
-    def release_among(self, releases: Sequence[ReleaseInfo]) -> ReleaseInfo | None:
-        """Of the releases of this model's file, oldest first, returns the one that makes this import unnecessary.
-
-        The file's name means the newest release that was given a chat template, so giving another template always needs a new release.
-        """
-        tokenizer = sha256_of(self.tokenizer)
-        fitting = [known for known in releases if known.release.reads == tokenizer]
-        chosen = [known for known in fitting if GIVEN_TEMPLATE in known.release.origin]
-        if chosen and GIVEN_TEMPLATE not in self.origin:
-            return chosen[-1]
-        candidates = chosen[-1:] or fitting
-        return next((known for known in candidates if known.release.chat_template == self.chat_template), None)
-
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
-        """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
+        """Yields each VNode's weights as a state object (:mod:`dcnr.model.state_format`). Raises :class:`InvalidData`."""
         network = analyse(self.definition)
         for vnode, group in groupby(self._tensors, lambda pair: pair[0].vnode):
             yield vnode, _object(network.vnodes[vnode], dict(group))

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from dcnr.errors import UsageError
 from dcnr.inference.chat.templates import ChatTemplates
-from dcnr.session.release import Release
+from dcnr.training.release_metadata import ReleaseMetadata
 
 _SYSTEM = "DcnrSystem"
 _TURNS = [f"DcnrTurn{number}" for number in range(5)]
@@ -45,7 +45,7 @@ def modelfile(
     probes: Sequence[str | UsageError],
     stops: Sequence[str],
     parameters: Mapping[str, float],
-    base: Release | None,
+    base: ReleaseMetadata | None,
 ) -> str | None:
     """Returns a Modelfile, or ``None`` if the results of :func:`render_probes` have no form that it can express. ``base``: the release,
     imported from a GGUF file, for which the file is an adapter."""
@@ -60,7 +60,7 @@ def modelfile(
     return "\n".join(lines) + "\n"
 
 
-def _source(base: Release) -> str:
+def _source(base: ReleaseMetadata) -> str:
     """Returns the name under which Ollama finds the file of an imported release. A local file has to be beside the Modelfile."""
     origin = base.origin
     name = f"hf.co/{origin.get('gguf')}" if "hub" in origin else f"./{origin.get('file', 'base.gguf')}"

@@ -17,11 +17,11 @@ import numpy as np
 from gguf import GGUFValueType
 
 from dcnr.arrays import widened
-from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.gguf.sources import MAGIC, Part
 from dcnr.huggingface.weight_files import Array
 from dcnr.model.gguf_blocks import scales_of
+from dcnr.model.io.file_kinds import POINTED, POINTER
 from dcnr.model.tensor_types import TENSOR_TYPES
 
 HEADER_BYTES_MOST = 64 << 20

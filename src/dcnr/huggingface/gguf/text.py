@@ -31,7 +31,7 @@ from dcnr.huggingface.tokenizer_files import exported, token_ids
 from dcnr.inference.chat.templates import PLAIN, PLAIN_STOPS
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.special_tokens import END_OF_TURN, steps
-from dcnr.session.release import Release
+from dcnr.training.release_metadata import ReleaseMetadata
 
 _SENTENCEPIECE: Mapping[tuple[str, ...], str] = {
     (f"Replace   {SPACE}", "byte_fallback"): "never",
@@ -121,7 +121,7 @@ class GgufText:
             **{f"general.sampling.{key}": value for key, value in self._sampling.items()},
         }
 
-    def modelfile(self, file_name: str, base: Release | None = None) -> str | None:
+    def modelfile(self, file_name: str, base: ReleaseMetadata | None = None) -> str | None:
         """Returns the Modelfile for the GGUF file of this name, or ``None`` if Ollama cannot represent the chat template. With a ``base``,
         the file is an adapter for it."""
         parameters = {_OLLAMA_PARAMETERS.get(key, key): value for key, value in self._sampling.items()}

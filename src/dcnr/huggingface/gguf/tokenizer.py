@@ -22,7 +22,7 @@ from dcnr.huggingface.named_templates import merged_templates
 from dcnr.huggingface.tokenizer_classes import SENTENCEPIECE_DECODER, SPACE, STRIP_SPACE
 from dcnr.inference.chat.templates import PLAIN
 from dcnr.protocol.inference import RANGES
-from dcnr.session.release import TOKENIZER_CONFIG
+from dcnr.training.release_metadata import TOKENIZER_CONFIG
 
 _SQUARED_LENGTHS_MOST = 1 << 26
 """Limit on the sum of the tokens' squared lengths, which bounds the time to derive merges. Command R reaches a quarter of it."""

@@ -26,9 +26,9 @@ from dcnr.orchestrator.deletion import remove
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol.base import Signed
-from dcnr.session.dataset import tokenizer_key
 from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
+from dcnr.training.dataset import tokenizer_key
 from dcnr.trust.draws import Draw
 from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
 from dcnr.trust.receipts import RECEIPT, StepReceipt

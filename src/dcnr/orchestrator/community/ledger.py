@@ -14,6 +14,7 @@ from dataclasses import asdict
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId
+from dcnr.json_documents import parsing
 from dcnr.machine import Instant, StoreDelete
 from dcnr.membership.community import Community
 from dcnr.membership.identity import Signer, is_signed, peer_of, sign
@@ -21,7 +22,6 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
-from dcnr.session.documents import parsing
 from dcnr.session.log import SessionState, signed_from_json, signed_to_json
 from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
 from dcnr.trust.verdict import FAILED

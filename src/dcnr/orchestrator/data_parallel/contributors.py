@@ -16,7 +16,7 @@ from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software, ot
 from dcnr.orchestrator.session.views import SessionView, TrainingView
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 _FAILURE_CHARACTERS = 200
 

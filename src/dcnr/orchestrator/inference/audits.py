@@ -24,7 +24,7 @@ from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.session.recipe import MIN_TOKENS
+from dcnr.training.recipe import MIN_TOKENS
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided

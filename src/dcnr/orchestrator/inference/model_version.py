@@ -19,8 +19,8 @@ from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of
 from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release
+from dcnr.training.dataset import TokenizerRef
 from dcnr.trust.responses import served_id
 
 

@@ -22,7 +22,7 @@ from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
-from dcnr.session.recipe import PORTABLE
+from dcnr.training.recipe import PORTABLE
 
 RESULT = -1
 """Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""

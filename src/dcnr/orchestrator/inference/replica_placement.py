@@ -18,7 +18,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.recipe import INFERENCE, LONG_CONTEXT, LORA
+from dcnr.training.recipe import INFERENCE, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""

@@ -11,9 +11,9 @@ from dcnr.model.rewrite import for_serving, rewritten
 from dcnr.orchestrator.owner import Owner
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import Release
+from dcnr.training.recipe import Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
 from dcnr.people.log import DOCUMENT, DOCUMENTS, TEXTS, Entry, submission_of, text_key, tombstone_key
 from dcnr.people.submissions import DATASET, PENDING, REJECTED, REMOVED, Submission, Submissions
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import manifest_key
+from dcnr.training.dataset import manifest_key
 
 PAGE = 20
 """Submissions in one page of a list for people."""

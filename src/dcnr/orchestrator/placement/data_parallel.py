@@ -20,7 +20,7 @@ from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import possible_contributors
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
-from dcnr.session.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
+from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
 from dcnr.trust.tolerance import why_not_mixed
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000

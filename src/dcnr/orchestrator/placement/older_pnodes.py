@@ -17,7 +17,7 @@ from dcnr.orchestrator.placement.refusals import usable
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.placement.twins import paired
 from dcnr.protocol.messages import NodeInfo
-from dcnr.session.recipe import LORA_INT8, Recipe
+from dcnr.training.recipe import LORA_INT8, Recipe
 
 
 def why_older_pnodes_are_needed(written: Network, recipe: Recipe, nodes: Iterable[NodeInfo]) -> str:

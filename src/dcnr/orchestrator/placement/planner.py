@@ -22,10 +22,10 @@ from dcnr.orchestrator.placement.problem import (
     fill_of,
     training_problem,
 )
-from dcnr.session.origin import can_read
-from dcnr.session.recipe import RELEASES, Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import release_in
+from dcnr.training.origin import can_read
+from dcnr.training.recipe import RELEASES, Recipe
 from dcnr.trust.ledger import Ledger
 
 Age = tuple[float, str]

@@ -15,9 +15,9 @@ from dcnr.model.int8_base import INT8_CLASS, is_light
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
-from dcnr.session.dataset import Manifest
 from dcnr.session.memory import hosted_bytes
-from dcnr.session.recipe import LORA_INT8, MIXED, Recipe
+from dcnr.training.dataset import Manifest
+from dcnr.training.recipe import LORA_INT8, MIXED, Recipe
 
 LINK_BYTES_PER_S = 8e8
 """Bandwidth assumed for a connection that is not known to be slower (measured on loopback with TLS)."""
@@ -38,7 +38,7 @@ class Candidate:
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = not compared."""
     features: frozenset[str] | None = None
-    """Entries of ``dcnr.session.recipe.FEATURES`` that the PNode supports; ``None`` = not compared."""
+    """Entries of ``dcnr.training.recipe.FEATURES`` that the PNode supports; ``None`` = not compared."""
     trusted: bool = True
     contributing_class: str = ""
     """The PNode's numeric class as a contributor or updater in data-parallel training; '' = it cannot take part."""
@@ -154,7 +154,7 @@ class Problem:
     node_types: frozenset[str] = frozenset()
     """Compatibility tags of the node types that a PNode must have."""
     features: tuple[str, ...] = ()
-    """Entries of ``dcnr.session.recipe.FEATURES`` that a PNode must support."""
+    """Entries of ``dcnr.training.recipe.FEATURES`` that a PNode must support."""
     weight_gradients: str = "microbatch"
     gradient_bits: int = 0
     twins: Mapping[PeerId, PeerId] = field(default_factory=dict)

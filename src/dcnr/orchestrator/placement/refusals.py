@@ -10,7 +10,7 @@ from dcnr.model.types import fewer
 from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
-from dcnr.session.recipe import LORA_INT8, PORTABLE, SEPARATE_WEIGHT_GRADIENTS
+from dcnr.training.recipe import LORA_INT8, PORTABLE, SEPARATE_WEIGHT_GRADIENTS
 
 _INSTEAD = {
     frozenset({SEPARATE_WEIGHT_GRADIENTS}): "--weight-gradients microbatch",

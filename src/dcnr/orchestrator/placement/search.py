@@ -29,7 +29,7 @@ from dcnr.orchestrator.placement.numeric_classes import offered_classes, session
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
 from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, possible_contributors, usable
 from dcnr.orchestrator.placement.units import merged, paired
-from dcnr.session.recipe import PORTABLE
+from dcnr.training.recipe import PORTABLE
 
 IMPROVE_MOST = 1500
 """Largest placement problem, in units x (units + PNodes), that gets a local search. A placement then takes up to 0.6 s (measured)."""

@@ -47,8 +47,8 @@ from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import load_targets
 from dcnr.protocol import messages as m
-from dcnr.session import dataset
 from dcnr.session.log import Extension, definition_key
+from dcnr.training import dataset
 
 T = TypeVar("T")
 

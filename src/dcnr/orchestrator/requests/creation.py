@@ -31,16 +31,16 @@ from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.protocol import messages as m
-from dcnr.session import dataset
 from dcnr.session.checkpoint import CheckpointManifest, checkpoint_named
-from dcnr.session.columns import reading
-from dcnr.session.fit import context_of, same_weights
 from dcnr.session.log import SessionState, manifest_key, object_key, record_key
 from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
-from dcnr.session.recipe import LORA_INT8, PORTABLE, Recipe
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.session.release import release_in
+from dcnr.training import dataset
+from dcnr.training.columns import reading
+from dcnr.training.fit import context_of, same_weights
+from dcnr.training.recipe import LORA_INT8, PORTABLE, Recipe
 from dcnr.trust.tolerance import why_not_mixed
 
 

@@ -8,8 +8,8 @@ from dcnr.model.int8_base import lacks_torch
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol.registration import NO_TORCH, WINDOWS_FACT, Capabilities
-from dcnr.session.recipe import PORTABLE, RELEASES
 from dcnr.session.release import release_in
+from dcnr.training.recipe import PORTABLE, RELEASES
 
 EXCLUDED = "its results for this session were wrong, or it has held up steps"
 """The reason that a volunteer reads when a session has excluded the PNode."""

@@ -14,7 +14,7 @@ from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule, resu
 from dcnr.orchestrator.steps.targets import UNCOUNTED, load_targets
 from dcnr.session import events
 from dcnr.session.log import log_key
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 class History:

@@ -30,8 +30,8 @@ from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Base, Kind, SessionState, extended
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
+from dcnr.training.recipe import Recipe
 
 
 class Session(ABC):

@@ -13,8 +13,8 @@ from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import SessionState
-from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
+from dcnr.training.recipe import Recipe
 
 
 class SessionView(Protocol):

@@ -8,7 +8,7 @@ from typing import Any
 from dcnr.errors import ProtocolError
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Base, Entry
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 OnEvaluated = Callable[[Evaluated | str], None]
 """Callback for an evaluation's result, or for the reason why there is none."""

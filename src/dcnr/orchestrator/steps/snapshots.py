@@ -18,7 +18,7 @@ from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.checkpoint import StoredState
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 class SnapshotOwner(Protocol):

@@ -14,8 +14,8 @@ from dcnr.model.network import Network
 from dcnr.model.types import CATALOGUE
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 from dcnr.session.record import Record
+from dcnr.training.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 
 CountKey = tuple[str, int, str]
 """Key of the counts of ignored targets: (column, ``ignore_index``, split)."""

@@ -13,7 +13,7 @@ from dcnr.model.network import Network
 from dcnr.pnode.data_parallel.tasks import Share
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.memory import hosted_bytes
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,8 +16,8 @@ from dcnr.pnode import tasks
 from dcnr.pnode.hosting.reports import ReportSender
 from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
-from dcnr.session.rows import RowOrder
+from dcnr.training.recipe import Recipe
+from dcnr.training.rows import RowOrder
 
 Sign = Callable[[str, bytes], m.Signed]
 """Function that signs (purpose, statement) with this PNode's key."""

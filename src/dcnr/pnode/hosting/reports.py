@@ -11,7 +11,7 @@ from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Effect, Send
 from dcnr.model.network import Network, Segment
 from dcnr.protocol import messages as m
-from dcnr.session.recipe import Recipe
+from dcnr.training.recipe import Recipe
 
 _BATCHED = (m.Loss, m.Done, m.StepSummaries, m.Updated)
 """The report types that a ``ReportBatch`` can contain."""

@@ -33,10 +33,10 @@ from dcnr.pnode.packed_files import PackedFile, Replicas, shared_bytes
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
-from dcnr.session.columns import Pairs
 from dcnr.session.log import Entry, Kind
 from dcnr.session.record import Record
 from dcnr.session.release import release_in
+from dcnr.training.columns import Pairs
 
 
 class Hosts(dict[SessionId, Host]):

@@ -6,13 +6,14 @@ from contextlib import suppress
 
 from dcnr.errors import DCNRError
 from dcnr.runtime.ports import Store
-from dcnr.session import dataset, release
+from dcnr.session import release
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import record_key
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.logs import ReplayedLog
 from dcnr.store.mirror.objects import listed
+from dcnr.training import dataset
 
 
 async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:

@@ -10,9 +10,10 @@ from contextlib import suppress
 from dcnr.errors import DCNRError, ProtocolError
 from dcnr.ids import SHARED, SessionId, Sha256, is_sha256, is_temporary
 from dcnr.people import log as people
-from dcnr.session import dataset, release
+from dcnr.session import release
 from dcnr.session.log import definition_key, manifest_key
 from dcnr.session.record import Record
+from dcnr.training import dataset
 
 COMMUNITY = ("charter/", "community/")
 """Key prefixes of the objects that decide who belongs to a community."""

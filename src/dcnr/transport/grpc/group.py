@@ -22,7 +22,7 @@ from dcnr.protocol.messages import Capabilities
 from dcnr.runtime.keys import group_certificate
 from dcnr.runtime.ports import Executor, Parcel
 from dcnr.runtime.worker import outcome
-from dcnr.session.recipe import LORA_INT8, PORTABLE
+from dcnr.training.recipe import LORA_INT8, PORTABLE
 from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.dial_back import own_address
 from dcnr.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome

@@ -19,7 +19,7 @@ from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
 from dcnr.platform.machine_name import alias
-from dcnr.session.dataset import IGNORED_TARGET
+from dcnr.training.dataset import IGNORED_TARGET
 from dcnr.transport.grpc import proxy, status
 
 logger = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ from dcnr.ids import PeerId, VNodeId
 from dcnr.model.network import Segment
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
-from dcnr.session.recipe import step_loss
+from dcnr.training.recipe import step_loss
 from dcnr.trust.receipts import StepReceipt, directed_edges
 
 

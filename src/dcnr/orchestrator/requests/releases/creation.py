@@ -12,15 +12,9 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion
 from dcnr.protocol import messages as m
-from dcnr.session.dataset import tokenizer_key
-from dcnr.session.release import (
-    TEMPLATE_CHARACTERS,
-    VALIDATION,
-    Release,
-    check_release_name,
-    description_key,
-    weights_key,
-)
+from dcnr.session.release import VALIDATION, Release, check_release_name, description_key, weights_key
+from dcnr.training.dataset import tokenizer_key
+from dcnr.training.release_metadata import TEMPLATE_CHARACTERS
 
 
 class ReleaseCreation:

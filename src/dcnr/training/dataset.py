@@ -25,7 +25,7 @@ from dcnr.ids import DatasetId, Sha256, is_sha256, sha256_of
 from dcnr.model.graph import json_bytes
 from dcnr.model.node_type import AXES_MOST
 from dcnr.model.types import fewer
-from dcnr.session.origin import Origin, origin_problem
+from dcnr.training.origin import Origin, origin_problem
 
 ITEM_BYTES = {"uint16": 2, "uint32": 4, "int64": 8, "float32": 4, "float64": 8}
 """Stored element types, all little endian, with their size."""
@@ -80,7 +80,7 @@ def listed(columns: Iterable[str]) -> str:
 def input_column(columns: Sequence[Column], name: str) -> Column:
     """The column for an input that requests ``name``: the one of that name, else the first.
 
-    Only sessions of clients that do not choose columns (:mod:`dcnr.session.columns`) request names that a dataset lacks. The
+    Only sessions of clients that do not choose columns (:mod:`dcnr.training.columns`) request names that a dataset lacks. The
     column must still have the input's dtype and shape. Costs have no such default: a missing target is an error.
     """
     return next((column for column in columns if column.name == name), columns[0])

@@ -12,7 +12,7 @@ from typing import Any
 from dcnr.errors import UsageError
 from dcnr.model.lora import FLOAT32, INT8, INT8_BASE, LoRA, Rewrite
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
+from dcnr.training.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
@@ -172,7 +172,7 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecipeOptions:
     """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``. A new one needs
-    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.session.options.added`."""
+    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.training.options.added`."""
 
     batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
     microbatches: int = option(
@@ -242,7 +242,7 @@ class Recipe(RecipeOptions):
     schedule: Schedule = field(default_factory=Schedule)
     columns: tuple[tuple[str, str], ...] = added((), before=())
     """Sorted pairs of an input or cost target and its dataset column, where that differs from the column in the model file. Without a
-    pair, an input whose column is missing reads the first one (:mod:`dcnr.session.columns`)."""
+    pair, an input whose column is missing reads the first one (:mod:`dcnr.training.columns`)."""
     extensions: tuple[tuple[int, float], ...] = added((), before=())
     """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
     lora: LoRA | None = added(None, before=None)

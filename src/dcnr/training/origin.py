@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.ids import Sha256, is_sha256
-from dcnr.session.documents import field_values
+from dcnr.json_documents import field_values
 
 BLOCK_BYTES = 1 << 20
 """Size of the hashed blocks of a newly added remote table: little to read for some rows, and few hashes for a manifest."""

@@ -17,7 +17,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import CostSpec, Definition, InputSpec, Position
 from dcnr.model.network import Network
 from dcnr.model.types import nearest
-from dcnr.session.dataset import Column, listed
+from dcnr.training.dataset import Column, listed
 
 Pairs = tuple[tuple[str, str], ...]
 """Sorted pairs of an input name or cost target and the dataset column that it reads."""

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from dcnr.errors import UsageError
 from dcnr.ids import DatasetId, sha256_of
-from dcnr.session.dataset import Column, Manifest, Shard, shard_key
+from dcnr.training.dataset import Column, Manifest, Shard, shard_key
 
 SHARED = "also in training"
 """Heading of the remark about validation rows that repeat training rows."""

@@ -12,9 +12,9 @@ from dcnr.model.metrics import classes, top_k_problem
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length, with_context
 from dcnr.model.rewrite import as_written
-from dcnr.session.columns import AvailableColumns, Choice, Pairs, applied, choose, converts, described, misfit, missing
-from dcnr.session.dataset import Column, Manifest, input_column, token_columns
-from dcnr.session.recipe import Recipe
+from dcnr.training.columns import AvailableColumns, Choice, Pairs, applied, choose, converts, described, misfit, missing
+from dcnr.training.dataset import Column, Manifest, input_column, token_columns
+from dcnr.training.recipe import Recipe
 
 
 def fitted(recipe: Recipe, manifest: Manifest) -> Recipe:
@@ -51,7 +51,7 @@ def columns_for(
     convertible: bool = False,
     left_out: Sequence[str] | None = None,
 ) -> Choice:
-    """Choose the columns of a dataset for an analyzed model; see :func:`dcnr.session.columns.choose`."""
+    """Choose the columns of a dataset for an analyzed model; see :func:`dcnr.training.columns.choose`."""
     # The length of a language model's rows is up to the session, so it plays no part in the choice.
     return choose(
         definition,

@@ -6,7 +6,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby, islice
 
-from dcnr.session.dataset import IGNORED_TARGET, VALIDATION_SPLIT, Manifest
+from dcnr.training.dataset import IGNORED_TARGET, VALIDATION_SPLIT, Manifest
+
+HAS_PASSAGES = "has_passages"
+"""Key that is true in a message with passages. Serving and training escape all added tokens of such a message."""
+UNMARKED_INSTRUCTION = (
+    "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
+    "followed by the passage's number in square brackets."
+)
+"""The instruction of version 0.4.0, whose exported examples lack :data:`HAS_PASSAGES` and are recognized by this text. It never changes."""
+
 
 SHOWN_ANSWERS = 3
 SHOWN_CHARACTERS = 400

@@ -10,10 +10,10 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dcnr.session.recipe import RecipeOptions
+from dcnr.training.recipe import RecipeOptions
 
 if TYPE_CHECKING:
-    from dcnr.session.dataset import Manifest
+    from dcnr.training.dataset import Manifest
 
 _USUAL = RecipeOptions()
 _LORA_BATCHES = ((16_000, 64), (4_000, 32), (1_000, 16), (0, 8))

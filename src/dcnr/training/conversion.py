@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.errors import InvalidData
-from dcnr.session.dataset import COLUMN_DTYPES
+from dcnr.training.dataset import COLUMN_DTYPES
 
 ROUNDING_REMEDY = "use a larger unit, such as thousands, or accept the rounding with astype()"
 """Advice in the error for an array whose integers a float dtype would round."""

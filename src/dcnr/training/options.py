@@ -1,6 +1,6 @@
 """Declaration of training options: one dataclass field gives a flag of ``dcnr train`` and a keyword of ``Client.train``.
 
-The fields are in :class:`dcnr.session.recipe.RecipeOptions` and :class:`dcnr.client.train_options.TrainOptions`.
+The fields are in :class:`dcnr.training.recipe.RecipeOptions` and :class:`dcnr.client.train_options.TrainOptions`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,69 @@
+"""The metadata of a model's weights that imports, exports and chat formats share: generation defaults, chat template and origin."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+from dcnr.errors import UsageError
+from dcnr.training.recipe import MIXED, Recipe
+
+BASE_ID = "base_id"
+"""Key in :attr:`ReleaseMetadata.origin` of the id of the release to which a LoRA adapter applies."""
+TOKENIZER_CONFIG = "tokenizer_config"
+"""Key in :attr:`ReleaseMetadata.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
+but passes this key on."""
+SAME_IDS = "same_ids"
+"""Key in :data:`TOKENIZER_CONFIG` of the hashes of tokenizer files with the same token ids, whose datasets also fit the release."""
+TEMPLATE_CHARACTERS = 100_000
+"""Longest chat template. Lists of releases contain all of them."""
+
+
+class ReleaseMetadata(Protocol):
+    """The members of a :class:`dcnr.session.release.Release` that need no store. That class describes them."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def id(self) -> str: ...
+
+    @property
+    def base_id(self) -> str: ...
+
+    @property
+    def chat_template(self) -> str: ...
+
+    @property
+    def generation(self) -> Mapping[str, Any]: ...
+
+    @property
+    def licence(self) -> str: ...
+
+    @property
+    def origin(self) -> Mapping[str, str | int]: ...
+
+
+def derived_origin(parent: ReleaseMetadata, *, adapter: bool) -> dict[str, str | int]:
+    """Returns the part of :attr:`ReleaseMetadata.origin` that follows from the release ``parent``, from which a new one derives: its name, the hub
+    model from which it descends (``base_hub``, ``base_revision``), and id and ``base_name`` of an adapter's base, which is no adapter."""
+    origin: dict[str, str | int] = {"base": parent.name}
+    for key in ("hub", "revision"):
+        if value := parent.origin.get(f"base_{key}" if "base" in parent.origin else key):
+            origin[f"base_{key}"] = value
+    if adapter:
+        origin |= {BASE_ID: parent.base_id or parent.id, "base_name": parent.origin.get("base_name", parent.name)}
+    return origin
+
+
+def is_mixed(origin: Mapping[str, str | int]) -> bool:
+    """Whether the :attr:`ReleaseMetadata.origin` names a session with ``--exact mixed``, whose weights cannot be recomputed bit for bit."""
+    return f'"exact":"{MIXED}"' in str(origin.get("recipe", ""))
+
+
+def base_precision_of(origin: Mapping[str, str | int]) -> str:
+    """Returns the base precision of the LoRA session that a :attr:`ReleaseMetadata.origin` names; '' = it names none that this version can read."""
+    try:
+        return Recipe.from_bytes(str(origin.get("recipe", "")).encode()).base_precision
+    except UsageError:
+        return ""
