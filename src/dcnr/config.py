@@ -6,6 +6,10 @@ from dataclasses import dataclass
 
 from dcnr.limit_aliases import with_aliases
 
+WINDOWS_FACT = "system=windows"
+"""The entry of ``class_facts`` by which the numeric classes of torch on Windows differ from all others."""
+
+
 PROTOCOL_VERSION_MIN = 1
 PROTOCOL_VERSION_MAX = 1
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"

@@ -18,6 +18,12 @@ MOVED = {
     "dcnr.cli.processes.evidence_child": "dcnr.verification.evidence_child",
     "dcnr.cli.processes.verify_child": "dcnr.verification.session_child",
     "dcnr.client.defaults": "dcnr.training.defaults",
+    "dcnr.compute.data_parallel": "dcnr.workers.data_parallel",
+    "dcnr.compute.data_parallel.whole_model": "dcnr.compute.whole_model",
+    "dcnr.compute.deviation": "dcnr.workers.deviation",
+    "dcnr.compute.executor": "dcnr.workers.executor",
+    "dcnr.compute.gpu": "dcnr.workers.gpu",
+    "dcnr.compute.misbehaving": "dcnr.workers.misbehaving",
     "dcnr.dataservice.file_kinds": "dcnr.model.io.file_kinds",
     "dcnr.dataservice.preparation": "dcnr.data.preparation",
     "dcnr.gateway.chat": "dcnr.inference.chat",
@@ -36,6 +42,11 @@ MOVED = {
     "dcnr.huggingface.modelfile": "dcnr.huggingface.gguf.modelfile",
     "dcnr.huggingface.ollama_store": "dcnr.huggingface.gguf.ollama_store",
     "dcnr.huggingface.usual_templates": "dcnr.huggingface.gguf.usual_templates",
+    "dcnr.inference.loop": "dcnr.workers.serving.loop",
+    "dcnr.inference.numpy_sampler": "dcnr.workers.numpy_sampler",
+    "dcnr.inference.processes": "dcnr.workers.serving.processes",
+    "dcnr.inference.serving_process": "dcnr.workers.serving.serving_process",
+    "dcnr.inference.stage_messages": "dcnr.workers.serving.stage_messages",
     "dcnr.network": "dcnr.model",
     "dcnr.runtime.children": "dcnr.platform.children",
     "dcnr.runtime.conversion": "dcnr.training.conversion",
@@ -57,8 +68,8 @@ MOVED = {
     "dcnr.session.state_format": "dcnr.model.state_format",
     "dcnr.wiring": "dcnr.roles.client",
 }
-"""Former name of a module or package, to its current name. Submodules follow their package."""
-LAYOUT = 4
+"""Former name of a module or package, to its current name. Submodules follow their package, unless they have an entry."""
+LAYOUT = 5
 """Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py`` and ``roles/serving.py``, when they
 move or change their interfaces: a worker that an older server has forked then starts a new interpreter."""
 _DISSOLVED = "dcnr.adapters"
@@ -71,13 +82,16 @@ class FormerNames:
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name == _DISSOLVED:
             return ModuleSpec(name, None, is_package=True)
-        for former, current in MOVED.items():
-            if f"{name}.".startswith(f"{former}.") and (
-                spec := importlib.util.find_spec(current + name[len(former) :])
-            ):
-                loader: Any = self
-                return ModuleSpec(name, loader, origin=spec.origin, loader_state=spec)
-        return None
+        former = name
+        while former and former not in MOVED:
+            former = former.rpartition(".")[0]
+        if not former:
+            return None
+        spec = importlib.util.find_spec(MOVED[former] + name.removeprefix(former))
+        if spec is None:
+            return None
+        loader: Any = self
+        return ModuleSpec(name, loader, origin=spec.origin, loader_state=spec)
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None

@@ -15,10 +15,10 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from dcnr.compute.data_parallel.whole_model import ForwardPass, WholeModel, valid_targets
 from dcnr.compute.engine import Engines, load_state
 from dcnr.compute.state import VNodeState
 from dcnr.compute.tensors import Tensor, to_array
+from dcnr.compute.whole_model import ForwardPass, WholeModel, valid_targets
 from dcnr.data.tables.prepare import column_array
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import VNodeId

@@ -18,11 +18,12 @@ from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
 from dcnr.inference.outputs import TokenChunk
+from dcnr.inference_types import CONSTRAINTS
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CONSTRAINTS, NOT_SERVING
+from dcnr.protocol.inference import NOT_SERVING
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 

@@ -12,9 +12,7 @@ import torch
 
 from dcnr import Graph
 from dcnr.compute.backend import TorchBackend, from_array
-from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.shards import FlatBuffer
-from dcnr.compute.data_parallel.whole_model import WholeModel, valid_targets
+from dcnr.compute.whole_model import WholeModel, valid_targets
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId
 from dcnr.machine import TensorRef
@@ -26,6 +24,8 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.tensors import CountedTable
 from dcnr.training.recipe import SGD, Constant, Muon, Recipe
 from dcnr.training.rows import microbatch_rows
+from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.workers.data_parallel.shards import FlatBuffer
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 from tests.records import RECORD
 

@@ -6,7 +6,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from dcnr.compute.deviation import deviation
+from dcnr.workers.deviation import deviation
 
 
 def drawn(seed: int, *shape: int, dtype: torch.dtype = torch.float32) -> Tensor:

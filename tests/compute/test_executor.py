@@ -11,7 +11,6 @@ import pytest
 import torch
 
 from dcnr.compute.backend import TorchBackend, from_array, view
-from dcnr.compute.executor import TorchExecutor
 from dcnr.compute.tensors import dtype_name
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
@@ -27,6 +26,7 @@ from dcnr.platform import allocator
 from dcnr.pnode.tasks import Backward, Forward, ForwardDone, Load, Snapshot, Summarize, Update
 from dcnr.training.recipe import AdamW, Recipe, grad_scale, root_mean_square, step_loss
 from dcnr.training.rows import microbatch_rows
+from dcnr.workers.executor import TorchExecutor
 from tests.numerics.networks import Columns, gpt, mlp, mlp_rows, placements, token_rows
 
 

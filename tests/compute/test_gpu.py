@@ -12,9 +12,6 @@ from typer.testing import CliRunner
 from dcnr.cli.doctor.doctor import check_gpu
 from dcnr.cli.doctor.nvidia import Card, build_advice
 from dcnr.cli.main import app
-from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.parcels import packed
-from dcnr.compute.gpu import offload
 from dcnr.compute.state import VNodeState
 from dcnr.config import LIMITS
 from dcnr.model import templates
@@ -22,6 +19,9 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.roles.gpu import GpuProcess, GpuReport
+from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.workers.data_parallel.parcels import packed
+from dcnr.workers.gpu import offload
 from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
 from tests.numerics.networks import token_rows
 

@@ -11,9 +11,9 @@ from torch import Tensor, nn
 
 from dcnr.compute import library
 from dcnr.compute.backend import DTYPES
-from dcnr.compute.data_parallel.whole_model import valid_targets
 from dcnr.compute.library import LIBRARY
 from dcnr.compute.random_tensors import fixed_pattern
+from dcnr.compute.whole_model import valid_targets
 from dcnr.ids import VNodeId
 from dcnr.model.graph import ConfigValue
 from dcnr.model.node_type import DTYPE_OF, Call, Example, Settings, TensorSpec, compute_dtype

@@ -10,13 +10,13 @@ import pytest
 import torch
 from torch import Tensor
 
-from dcnr.compute.misbehaving import CORRUPTION, SCALE, MisbehavingExecutor
 from dcnr.ids import VNodeId
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour
 from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, RESPONSES, TIMED, WITHHELD
 from dcnr.training.recipe import AdamW, Recipe
+from dcnr.workers.misbehaving import CORRUPTION, SCALE, MisbehavingExecutor
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import gpt, placements, token_rows
 

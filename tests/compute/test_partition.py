@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.remote_partition import PartitionServer
 from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.training.recipe import SGD, Muon
+from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.workers.data_parallel.remote_partition import PartitionServer
 from tests.compute.test_contributing import RECIPE, SESSION, SLICES, Process, Session, names
 from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 

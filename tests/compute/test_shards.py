@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import zstandard
 
-from dcnr.compute.data_parallel.shards import FlatBuffer, from_bytes, labels, to_bytes
+from dcnr.workers.data_parallel.shards import FlatBuffer, from_bytes, labels, to_bytes
 
 (LABEL,) = labels("update", 1, 1)
 

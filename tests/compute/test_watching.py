@@ -9,7 +9,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.ids import Instance, PeerId, SessionId, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.pnode.audit.anomalies import AnomalyDetector
@@ -18,6 +17,7 @@ from dcnr.pnode.tasks import Backward, Forward
 from dcnr.protocol.messages import Direction
 from dcnr.training.recipe import AdamW, Cosine, Recipe
 from dcnr.trust.receipts import directed_edges
+from dcnr.workers.misbehaving import MisbehavingExecutor
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import Columns, gpt, mlp, placements, token_rows
 

@@ -26,7 +26,7 @@ from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.inference.constraints.schemas import closed
 from dcnr.inference.detokenizer import Detokenizer, decoded
-from dcnr.protocol.inference import Ask, Constraint, Sampling
+from dcnr.inference_types import Ask, Constraint, Sampling
 from dcnr.roles.client import TOOLKIT
 from tests.chats import examples_of, release_with
 from tests.data.test_chat_records import KINDS, lines, saved

@@ -14,8 +14,8 @@ from dcnr.cli.main import app
 from dcnr.config import LIMITS
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import PACKED
 from dcnr.protocol import messages as m
-from dcnr.runtime.ports import PACKED
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ResponseReceipt
 from tests.e2e.test_inference import PROMPT, as_long_as, failed_over, tokens, written

@@ -12,9 +12,9 @@ from safetensors.numpy import load
 from dcnr.huggingface import read_pretrained
 from dcnr.inference.decoder import Decoder
 from dcnr.inference.sampler import TokenQuery, process_logits
+from dcnr.inference_types import LENGTH, STOP, Sampling
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.protocol.inference import LENGTH, STOP, Sampling
 from tests.gateway.serving import Model, Piece, tokenizer
 
 

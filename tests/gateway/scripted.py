@@ -8,7 +8,7 @@ from dcnr.inference.chat.conversation import template_inputs
 from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import with_template_ids
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
-from dcnr.protocol.inference import Ask, Sampling
+from dcnr.inference_types import Ask, Sampling
 from tests.gateway.serving import Model
 from tests.tool_templates import HERMES
 

@@ -27,7 +27,7 @@ from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import Listed, Prompt, ServingState
 from dcnr.inference.chat.templates import PLAIN_STOPS
-from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
+from dcnr.inference_types import LENGTH, STOP, Answered, Sampling, TokenLogprobs
 from dcnr.retrieval.library import Library
 from dcnr.roles.web import server_of
 from tests.tool_templates import call_format

@@ -6,7 +6,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity, Unavailable
-from dcnr.protocol.inference import Sampling
+from dcnr.inference_types import Sampling
 from tests.gateway.serving import Model, asked, events, post
 
 PATH = "/v1/chat/completions"

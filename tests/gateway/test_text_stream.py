@@ -11,7 +11,7 @@ from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import CALL_FORMATS
 from dcnr.inference.detokenizer import StopStrings
-from dcnr.protocol.inference import Sampling
+from dcnr.inference_types import Sampling
 from tests.gateway.scripted import call
 from tests.gateway.serving import BEGIN, END, Model
 

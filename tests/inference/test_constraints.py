@@ -19,11 +19,11 @@ from dcnr.inference.decoder import Decoder
 from dcnr.inference.engine import Engine
 from dcnr.inference.model_runner import ModelRunner
 from dcnr.inference.validation import check
+from dcnr.inference_types import CONSTRAINTS
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.platform.allocator import return_freed_memory
-from dcnr.protocol.inference import CONSTRAINTS
 from dcnr.protocol.messages import Ask, Constraint, Sampling
 from dcnr.trust.responses import ResponseReceipt, first_wrong
 from tests.inference.test_grammar_sandbox import LIST, grammar_for

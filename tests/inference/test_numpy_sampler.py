@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dcnr.inference.numpy_sampler import draw
 from dcnr.machine import Handle, TensorRef
 from dcnr.orchestrator.inference.uncached_generation import Sample
+from dcnr.workers.numpy_sampler import draw
 
 LOGITS = np.zeros(1000)
 

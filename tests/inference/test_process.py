@@ -10,16 +10,16 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
-from dcnr.inference import loop
 from dcnr.inference.compiler import Backend
 from dcnr.inference.model_runner import ModelRunner
-from dcnr.inference.stage_messages import pack_sampled, unpack_batch
 from dcnr.protocol.messages import Ask, Sampling
 from dcnr.roles import serving
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.transport.grpc.codec import to_proto
 from dcnr.transport.grpc.generated.messages_pb2 import Answered
+from dcnr.workers.serving import loop
+from dcnr.workers.serving.stage_messages import pack_sampled, unpack_batch
 
 VOCABULARY = 90
 

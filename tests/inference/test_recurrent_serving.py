@@ -10,15 +10,15 @@ from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.huggingface.decoder import build
 from dcnr.inference.engine import Engine
-from dcnr.inference.loop import EngineLoop
 from dcnr.inference.model_runner import load
 from dcnr.inference.serving_class import find_backend
-from dcnr.inference.stage_messages import pack_batch, unpack_batch
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
 from dcnr.protocol.messages import Ask, Sampling
+from dcnr.workers.serving.loop import EngineLoop
+from dcnr.workers.serving.stage_messages import pack_batch, unpack_batch
 from tests.huggingface.tiny_models import spec_of
 from tests.inference.texts import text_of, weights_of
 

@@ -11,8 +11,8 @@ import torch
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
 from dcnr.inference.sampler import LOGPROB_LEAST, TokenQuery, penalized, process_logits
+from dcnr.inference_types import Sampling
 from dcnr.kernels.target import find_target
-from dcnr.protocol.inference import Sampling
 
 SIZE = 1000
 LOGITS = torch.randn(SIZE, generator=torch.Generator().manual_seed(3)) * 2

@@ -7,9 +7,9 @@ import pytest
 import torch
 
 import dcnr
-from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState, layout
+from dcnr.compute.whole_model import WholeModel
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.config import WINDOWS_FACT
 from dcnr.model.analysis import analyse
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.templates import mlp
@@ -13,7 +14,7 @@ from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.protocol import messages as m
-from dcnr.protocol.registration import NO_TORCH, WINDOWS_FACT
+from dcnr.protocol.registration import NO_TORCH
 from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 

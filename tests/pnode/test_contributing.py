@@ -15,7 +15,6 @@ import numpy as np
 import pytest
 
 from dcnr.compute.backend import TorchBackend, from_array
-from dcnr.compute.data_parallel.executor import ModelExecutor
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256
@@ -57,6 +56,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.tensors import CountedTable
 from dcnr.system.home import HomeObjects
 from dcnr.training.recipe import AdamW, Recipe
+from dcnr.workers.data_parallel.executor import ModelExecutor
 from tests.records import RECORD
 
 WRITTEN = analyse(mlp(4, [8], 3).definition())

@@ -35,7 +35,7 @@ from dcnr.machine import (
 from dcnr.membership.roster import Node, Roster
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
 from dcnr.model.int8_memory import WORKER_BYTES, packed_bytes
 from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.lora import LoRA
@@ -45,7 +45,6 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
 from dcnr.pnode import tasks
 from dcnr.pnode.data_parallel.group import MachineGroup
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.pnode.data_parallel.worker_process import INT8_WORKER
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import Recipe

@@ -11,8 +11,6 @@ from dataclasses import replace
 
 import numpy as np
 
-from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.remote_partition import PartitionServer
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
@@ -24,6 +22,8 @@ from dcnr.qlora.known_answer import fixed_base
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.training.recipe import AdamW, Recipe
 from dcnr.training.rows import microbatch_rows
+from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.workers.data_parallel.remote_partition import PartitionServer
 from tests.records import RECORD
 
 SESSION = "a" * 32

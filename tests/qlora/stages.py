@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from dcnr.compute.executor import TorchExecutor
 from dcnr.oracle import Trainer
 from dcnr.pnode import tasks as t
+from dcnr.workers.executor import TorchExecutor
 from tests.compute.test_executor import Hosts
 
 

@@ -11,9 +11,6 @@ import safetensors.numpy
 
 import dcnr
 from dcnr.compute.backend import TorchBackend
-from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.executor import TorchExecutor
-from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.pnode import tasks
@@ -22,6 +19,9 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.qlora import engine, engines
 from dcnr.runtime.tensors import CountedTable
 from dcnr.system.home import HomeObjects
+from dcnr.workers.data_parallel.executor import ModelExecutor
+from dcnr.workers.executor import TorchExecutor
+from dcnr.workers.misbehaving import MisbehavingExecutor
 from tests.qlora.sessions import RECIPE, SESSION, Session, Worker
 from tests.qlora.stages import Stages, oracle
 

@@ -10,7 +10,7 @@ from dcnr.inference.layers import experts, kernel_family
 from dcnr.model import compatibility
 from dcnr.model.analysis import analyse
 from dcnr.model.declarations import BASE_KERNELS, WITH_BACKWARD
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
+from dcnr.model.int8_base import NO_KERNELS
 from dcnr.qlora.engine import KernelEngine
 from dcnr.qlora.engines import int8_engines
 from dcnr.qlora.known_answer import known_answer

@@ -16,9 +16,9 @@ from dcnr.kernels.packing import CacheFile
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.compatibility import needed
+from dcnr.model.int8_base import NO_KERNELS
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types, without_tensor_types
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.training.fit import same_weights
 from tests.gguf_types import quantized
 from tests.kernels.running import NATIVE

@@ -17,7 +17,6 @@ from dcnr.data.text import byte_tokenizer
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.inference.constraints import constraints_feature
-from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.machine import HUNG, DrawAgain, Serve
 from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
@@ -31,6 +30,7 @@ from dcnr.training.dataset import tokenizer_key
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
 from dcnr.trust.responses import ResponseReceipt
+from dcnr.workers.serving.processes import PROGRAM, ServingProcesses
 from tests.inference.texts import text_of, weights_of
 from tests.runtime.test_watchdog import IMPATIENT
 from tests.waiting import until

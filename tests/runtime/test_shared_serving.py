@@ -10,15 +10,15 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, Unavailable
 from dcnr.ids import PeerId
-from dcnr.inference.processes import ServingProcesses
 from dcnr.machine import Serve
 from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.weight_formats import PACKED
 from dcnr.protocol import messages as m
 from dcnr.qlora.base import FrozenBase
-from dcnr.runtime.ports import PACKED
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated.messages_pb2 import Answered
+from dcnr.workers.serving.processes import ServingProcesses
 from tests.gguf_releases import WRITTEN, order
 from tests.runtime.test_serving_processes import DIGITS, TOKENIZER_SHA256, Served, Store, home, start  # noqa: F401
 from tests.waiting import until

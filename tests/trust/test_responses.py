@@ -10,9 +10,9 @@ import pytest
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
+from dcnr.inference_types import Sampling
 from dcnr.membership.identity import peer_of, sign
 from dcnr.protocol.base import Signed
-from dcnr.protocol.inference import Sampling
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.evidence import from_file, seal, to_file
 from dcnr.trust.responses import ANSWER, ResponseReceipt, WrongResponse, served_id

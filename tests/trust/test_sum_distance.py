@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from dcnr.compute.data_parallel.sum_distance import SumDistance
 from dcnr.trust.sums import SumReceipt
+from dcnr.workers.data_parallel.sum_distance import SumDistance
 
 OURS = np.random.default_rng(0).integers(-300, 300, 5000)
 

@@ -26,7 +26,7 @@ class ChatSettings:
     """System prompt, placed before the first message."""
     max_tokens: int
     sampling: Mapping[str, Any] = field(default_factory=dict)
-    """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.protocol.inference.Sampling`."""
+    """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.inference_types.Sampling`."""
     seed: int | None = None
     think: bool = False
     """Value of ``enable_thinking`` for the chat template. Only templates of models with an optional thinking mode read it. Without it,

@@ -11,7 +11,7 @@ from dcnr.cli.hub import with_hub
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_json, say_generated, warn
 from dcnr.config import LIMITS
-from dcnr.protocol.inference import RANGES
+from dcnr.inference_types import RANGES
 from dcnr.training.recipe import check_sampling_seed
 
 if TYPE_CHECKING:

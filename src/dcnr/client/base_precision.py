@@ -7,12 +7,13 @@ from collections.abc import Iterable
 
 from dcnr.errors import NotInThisVersion
 from dcnr.installation import FLOAT_TRAINING, torch_missing
-from dcnr.model.int8_base import is_light, why_no_int8_base
+from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.lora import FLOAT32, INT8, LoRA
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.platform.machine_name import alias
 from dcnr.protocol.messages import NodeInfo, Status
+from dcnr.session.light_pnodes import is_light
 from dcnr.training.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
 
 _OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"

@@ -19,8 +19,9 @@ from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, 
 from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
+from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CONSTRAINTS, FINGERPRINT_DIGITS, LENGTH, NOT_SERVING, STOP
+from dcnr.protocol.inference import FINGERPRINT_DIGITS, NOT_SERVING
 from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 

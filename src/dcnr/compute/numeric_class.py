@@ -21,9 +21,9 @@ from dcnr.compute.backend import view
 from dcnr.compute.library_probes import library_results
 from dcnr.compute.random_tensors import normal
 from dcnr.compute.speed import GFLOPS_SIZE, gflops
+from dcnr.config import WINDOWS_FACT
 from dcnr.ids import VNodeId
 from dcnr.model.io import node_packages
-from dcnr.protocol.registration import WINDOWS_FACT
 
 _ROWS, _LENGTH, _DIM, _HEADS, _CLASSES = 2, 128, 256, 4, 512
 """Sizes of the probe model: large enough for the same blocked and vectorized code as in training, and small enough for a second."""

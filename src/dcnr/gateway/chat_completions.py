@@ -15,7 +15,7 @@ from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.tools import Tool
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.inference.chat.output import ToolCall
-from dcnr.protocol.inference import STOP
+from dcnr.inference_types import STOP
 
 
 async def _chat(request: Request) -> Response:

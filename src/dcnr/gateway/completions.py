@@ -17,7 +17,7 @@ from dcnr.gateway.structured import read_structure
 from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import finite, read_tokens, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
-from dcnr.protocol.inference import TokenLogprobs
+from dcnr.inference_types import TokenLogprobs
 
 _MAX_TOKENS = 16
 """OpenAI's default for ``max_tokens``."""

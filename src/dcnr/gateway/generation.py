@@ -34,7 +34,7 @@ from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.validation import fitting_tokens
-from dcnr.protocol.inference import RANGES, Constraint, Sampling
+from dcnr.inference_types import RANGES, Constraint, Sampling
 from dcnr.session.release import CURRENT
 
 _SEED_MOST = 2**63 - 1

@@ -9,9 +9,9 @@ from typing import Any, Protocol, TypeVar
 from dcnr.inference import detokenizer
 from dcnr.inference.chat.tools import CallFormat
 from dcnr.inference.outputs import TokenChunk
+from dcnr.inference_types import Constraint, Sampling
 from dcnr.people.examples import RatedExample
 from dcnr.protocol.base import Message
-from dcnr.protocol.inference import Constraint, Sampling
 
 Reply = TypeVar("Reply", bound=Message)
 ReadExamples = Callable[[str, bytes], tuple[list[RatedExample], dict[str, str]]]

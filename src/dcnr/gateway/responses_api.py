@@ -21,7 +21,7 @@ from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.tools import Tool
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event, respond
-from dcnr.protocol.inference import LENGTH
+from dcnr.inference_types import LENGTH
 
 _ITEMS = {
     "reasoning": ("rs", "reasoning_text"),

@@ -18,7 +18,7 @@ from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.loosening import loosened, without
 from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.constraints.schemas import Schema, closed, prepared, refusal
-from dcnr.protocol.inference import LOGIT_BIAS_MOST
+from dcnr.inference_types import LOGIT_BIAS_MOST
 
 _OBJECT: Schema = {"type": "object"}
 _LOOSENINGS_MOST = 3

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.gateway.ports import TextModel, Tokenizer
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
 from dcnr.inference.detokenizer import Detokenizer, StopStrings, named_special
-from dcnr.protocol.inference import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
+from dcnr.inference_types import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

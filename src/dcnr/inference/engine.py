@@ -10,8 +10,8 @@ from dcnr.inference.constraints.matcher import GrammarMatcher
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
+from dcnr.inference_types import Answered, Ask, TokenLogprobs
 from dcnr.kernels.attention import PAGE
-from dcnr.protocol.inference import Answered, Ask, TokenLogprobs
 
 Outputs = list[tuple[int, Answered]]
 """The response chunks of one step, each with the id of its request."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.compute import environment
+from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.adapters import ServedAdapter, read_adapter
@@ -199,3 +200,8 @@ def _packed_file(written: Network, settings: dict[str, Any], vnodes: Sequence[VN
         return None
     rewrites, files, most_bytes = settings["rewrites"], settings["files"], settings.get("packed_bytes_most", math.inf)
     return packed_file(written, rewrites, files, vnodes, settings["precision"], Path(folder), most_bytes)
+
+
+def threads_for(written: Network, most: int) -> int:
+    """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences only the bits of torch."""
+    return min(most, 1 + written.active_parameter_count // LIMITS.parameters_per_serving_thread)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId
-from dcnr.protocol.inference import Answered
+from dcnr.inference_types import Answered
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

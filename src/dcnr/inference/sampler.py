@@ -16,10 +16,10 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
+from dcnr.inference_types import Sampling, TokenLogprobs
 from dcnr.kernels import rowwise
 from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.program import Program
-from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _FIRST_TOP: Final = 64
 """Number of most probable tokens that top-p and min-p examine first. Usually they are enough; sorting all is much slower."""

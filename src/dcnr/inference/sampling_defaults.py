@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dcnr.protocol.inference import RANGES, Sampling
+from dcnr.inference_types import RANGES, Sampling
 
 _FOLLOWED = ("temperature", "top_k", "top_p", "min_p", "repetition_penalty")
 _NEUTRAL: Mapping[str, Any] = {

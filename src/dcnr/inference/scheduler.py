@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dcnr.inference.snapshots import Snapshot, Snapshots
-from dcnr.protocol.inference import LENGTH, STOP
+from dcnr.inference_types import LENGTH, STOP
 
 _MIN_COPY_TOKENS = 16
 """A cached prefix is copied from another slot if that saves this many tokens. A copy costs as much as computing a few."""

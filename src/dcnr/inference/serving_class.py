@@ -13,6 +13,7 @@ from dcnr.inference.compiler import Backend
 from dcnr.inference.decoder import Decoder, served_vnodes
 from dcnr.inference.layers import kernel_family
 from dcnr.inference.sampler import TokenQuery, process_logits
+from dcnr.inference_types import Sampling
 from dcnr.installation import extra_command
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.gguf_self_test import why_wrong
@@ -23,7 +24,6 @@ from dcnr.model.declarations import BASE_KERNELS
 from dcnr.model.kv_cache_support import further_families
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.protocol.inference import Sampling
 
 _EXACT: Final = "float32"
 """The weight format in which further kernel families are tested, so that a new format needs no new digest for each of them."""

@@ -21,8 +21,7 @@ from dcnr.model import state_format
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.rewrite import as_nodes
-from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.runtime.ports import PACKED
+from dcnr.model.weight_formats import PACKED, WEIGHT_FORMATS
 
 Array = np.ndarray[Any, Any]
 _DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8", "U8": "u1"}

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
-from dcnr.protocol.inference import LOGIT_BIAS_MOST, RANGES, Ask, Constraint
+from dcnr.inference_types import LOGIT_BIAS_MOST, RANGES, Ask, Constraint
 
 TOO_LONG = "This model's maximum context length is"
 """Start of the message by which programs recognize that the context length is exceeded."""

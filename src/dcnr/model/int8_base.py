@@ -6,13 +6,17 @@ from dataclasses import replace
 from typing import Final
 
 from dcnr.errors import InvalidNetwork
+from dcnr.ids import shared as shared
 from dcnr.model.analysis import analyse
 from dcnr.model.declarations import WITH_BACKWARD
 from dcnr.model.kv_cache_support import kernel_families, why_mixes_positions
 from dcnr.model.lora import INT8_BASE
 from dcnr.model.network import Network, VNodeInfo, required_group
 from dcnr.model.node_type import integer
-from dcnr.protocol.registration import Capabilities
+
+NO_KERNELS = "the native kernels cannot train on int8 weights"
+"""Prefix of a task's failure reason if the kernels do not compile on a machine, or fail their known-answer test."""
+
 
 INT8_CLASS: Final = "431a193dd88c6a53a8239d2344d8c9a717214946327fb458f698474292302d19"
 """The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
@@ -86,13 +90,3 @@ def with_head_beside_loss(network: Network) -> Network:
 def on_int8_base(adapted: Network) -> Network:
     """Marks a model with adapters as one that the native kernels compute."""
     return replace(adapted, int8_base=True, rewrites=(*adapted.rewrites, INT8_BASE))
-
-
-def is_light(offered: Capabilities) -> bool:
-    """Whether a PNode has no torch. It then announces the numeric class of an int8 base as its own, which no PNode with torch does."""
-    return offered.numeric_class == INT8_CLASS
-
-
-def lacks_torch(network: Network, offered: Capabilities) -> bool:
-    """Whether a PNode cannot train, evaluate or audit ``network``, because that needs torch."""
-    return is_light(offered) and not network.int8_base

@@ -8,6 +8,10 @@ from typing import Final
 
 from dcnr.model.tensor_types import TENSOR_TYPES
 
+PACKED = ".packed"
+"""Suffix of the files in which serving processes cache packed weights, in the folder of the weight cache."""
+
+
 PANEL: Final = 32
 """Number of a matrix's rows that the kernels multiply together. Matrices are padded to whole panels."""
 GROUP: Final = 64

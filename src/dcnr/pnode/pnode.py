@@ -50,6 +50,7 @@ from dcnr.machine import (
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import sign
+from dcnr.model.int8_base import NO_KERNELS
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
@@ -57,7 +58,6 @@ from dcnr.pnode.continuation import Continuation
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.handover import Handover

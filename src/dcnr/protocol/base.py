@@ -1,24 +1,11 @@
-"""The base class of all messages, signed statements, and the error response to any request."""
+"""The error response to any request, with the classes of :mod:`dcnr.message` on which all messages build."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-
-class Message:
-    """Base of everything that is sent between processes."""
-
-    __slots__ = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Signed(Message):
-    """A statement with an Ed25519 signature of its author. :mod:`dcnr.membership.identity` makes and checks them."""
-
-    body: bytes
-    key: bytes
-    """The author's public key, 32 bytes."""
-    signature: bytes
+from dcnr.message import Message as Message
+from dcnr.message import Signed as Signed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,8 +9,6 @@ from dcnr.protocol.base import Message, Signed
 
 NO_TORCH = "it needs torch, which is not installed on this PNode"
 """Why a PNode of the light installation takes no part in a session or serves no model. The PNode recognizes these words."""
-WINDOWS_FACT = "system=windows"
-"""The entry of ``class_facts`` by which the numeric classes of torch on Windows differ from all others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

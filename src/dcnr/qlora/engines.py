@@ -8,10 +8,9 @@ from dcnr.compute.engine import Engine, Engines
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.kernels.target import NATIVE, find_target
 from dcnr.model.declarations import BASE_KERNELS
-from dcnr.model.int8_base import INT8_CLASS
+from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
 from dcnr.model.kv_cache_support import further_families
 from dcnr.model.network import Network
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 
 
 def int8_engines(threads: int, target_name: str = NATIVE) -> Engines:

@@ -14,10 +14,10 @@ from typing import Final
 import numpy as np
 
 from dcnr.compute import philox
-from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.engine import Engine, load_state
 from dcnr.compute.state_object import StateObject
 from dcnr.compute.tensors import Array
+from dcnr.compute.whole_model import WholeModel
 from dcnr.ids import VNodeId
 from dcnr.inference.layers import kernel_family
 from dcnr.model.analysis import analyse

@@ -17,11 +17,11 @@ from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Compiler, Weights
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.gguf_self_test import why_wrong
+from dcnr.model.int8_base import NO_KERNELS
 from dcnr.model.int8_memory import LOGITS_ROWS
 from dcnr.model.network import Network, Segment
 from dcnr.model.positions import declared_length
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
 from dcnr.qlora.adapters import AdapterBuffers, Adapters
 from dcnr.qlora.base import FrozenBase
 from dcnr.qlora.compiler import Arenas, Microbatch, TrainingCompiler

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.platform import allocator, processes
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 4:
+if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 5:
     processes.replace([sys.executable, *sys.orig_argv[1:]])
 
 from dcnr.config import LIMITS
@@ -159,12 +159,12 @@ def main() -> int:
         allocator.keep_freed_memory()  # Before the first thread starts.
     pipes = open_pipes()
     backend, gpu = (None, None) if int8 else _load_torch(kernels, Path(home), further)
-    from dcnr.compute.data_parallel.executor import ModelExecutor
     from dcnr.compute.engine import no_engines
     from dcnr.roles.group import connect
     from dcnr.roles.int8_training import chosen_engines
     from dcnr.runtime.tensors import CountedTable, NumpyBackend
     from dcnr.system.home import HomeObjects
+    from dcnr.workers.data_parallel.executor import ModelExecutor
 
     if not int8:  # Their node types have no native kernels, and their packages may import torch.
         node_packages.install()

@@ -16,7 +16,6 @@ from concurrent.futures import Future
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from dcnr.compute.gpu.faults import FAULTS
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, UsageError
 from dcnr.machine import Computed
@@ -25,6 +24,7 @@ from dcnr.platform.durable import read_file, replacing
 from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
+from dcnr.workers.gpu.faults import FAULTS
 
 logger = logging.getLogger("dcnr.roles.pnode")
 
@@ -96,7 +96,7 @@ def examine(device: str, limit_bytes: int) -> GpuReport:
 
 
 class GpuProcess:
-    """Handle of the child process of a GPU (a :class:`dcnr.compute.gpu.offload.Gpu`). Only one call may run at a time."""
+    """Handle of the child process of a GPU (a :class:`dcnr.workers.gpu.offload.Gpu`). Only one call may run at a time."""
 
     def __init__(self, device: str, limit_bytes: int, home: Path | None = None) -> None:
         """``home``: where the GPU's status is saved."""
@@ -107,7 +107,7 @@ class GpuProcess:
         """Whether a call waits for the GPU, so that this process uses no CPU without hanging."""
 
     def start(self) -> None:
-        from dcnr.compute.data_parallel.parcels import packed, unpacked
+        from dcnr.workers.data_parallel.parcels import packed, unpacked
 
         if self._process is None:
             # Libraries that ignore torch's settings obey this one.
@@ -161,9 +161,9 @@ def main() -> int:
     pipes = open_pipes()
     import torch
 
-    from dcnr.compute.gpu.server import GpuServer
     from dcnr.model.io import node_packages
     from dcnr.runtime.worker import outcome
+    from dcnr.workers.gpu.server import GpuServer
 
     torch.set_num_threads(1)
     node_packages.install()

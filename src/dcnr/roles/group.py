@@ -91,13 +91,13 @@ def run_member(
     with process_in(home, quiet=True):
         own = measure_capabilities(1, memory_bytes, portable)  # Each microbatch has one thread.
         own = replace(own, threads=threads, gflops=threads * own.gflops, contributing_class=own.numeric_class)
-        from dcnr.compute.data_parallel.remote_partition import PartitionServer
         from dcnr.model.int8_base import INT8_CLASS
         from dcnr.model.memory import mb
         from dcnr.roles.int8_training import chosen_engines
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
         from dcnr.training.recipe import LORA_INT8
         from dcnr.transport.grpc.group import GroupCredentials, GroupRefused, lend
+        from dcnr.workers.data_parallel.remote_partition import PartitionServer
 
         shown, part, waits = GroupCredentials(secret), PartitionServer(tell, chosen_engines(threads)), False
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from dcnr.errors import ComputeError, UsageError
 from dcnr.installation import extra_command
 from dcnr.kernels.target import cache_in
-from dcnr.pnode.data_parallel.tasks import NO_KERNELS
+from dcnr.model.int8_base import NO_KERNELS
 from dcnr.roles.serving import KERNEL_CACHE, KERNELS, chosen_target
 
 if TYPE_CHECKING:

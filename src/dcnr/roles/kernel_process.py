@@ -18,7 +18,6 @@ from typing import Any
 import numpy as np
 
 from dcnr.compute import environment
-from dcnr.compute.data_parallel.parcels import packed, unpacked
 from dcnr.compute.engine import Engines
 from dcnr.compute.gradients import Gradients
 from dcnr.compute.program import Parameters, SegmentOutputs
@@ -38,6 +37,7 @@ from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
 from dcnr.runtime.watchdog import cpu_seconds
 from dcnr.runtime.worker import outcome
+from dcnr.workers.data_parallel.parcels import packed, unpacked
 
 PROGRAM = "dcnr.roles.kernel_process"
 

@@ -10,11 +10,9 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.inference.processes import ServingProcesses
 from dcnr.platform.durable import Content
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
@@ -24,6 +22,8 @@ from dcnr.runtime.ports import Executor, ObjectTransfer, TensorTable
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.generated.messages_pb2 import Answered
+from dcnr.workers.misbehaving import MisbehavingExecutor
+from dcnr.workers.serving.processes import ServingProcesses
 
 logger = logging.getLogger(__name__)
 

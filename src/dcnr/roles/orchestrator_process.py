@@ -15,7 +15,6 @@ from dcnr.config import LIMITS
 from dcnr.data.remote.tables import RemoteTables
 from dcnr.dataservice.service import DataService
 from dcnr.errors import NotFound, Unavailable
-from dcnr.inference.numpy_sampler import SamplingExecutor
 from dcnr.membership.reachability import is_private, join_address
 from dcnr.orchestrator.ownership.leases import last_start, lease_key
 from dcnr.orchestrator.phase import ENDED
@@ -47,6 +46,7 @@ from dcnr.training.dataset import shard_key
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.port_mapping import PortMapper
+from dcnr.workers.numpy_sampler import SamplingExecutor
 
 logger = logging.getLogger(__name__)
 

@@ -18,13 +18,11 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from dcnr.compute.executor import TorchExecutor, tensor_backend
 from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
 from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotStore
 from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused
 from dcnr.ids import PeerId
-from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.installation import has_torch
 from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, Pause
 from dcnr.membership.identity import sign
@@ -70,6 +68,8 @@ from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.grpc.reach import Reach
 from dcnr.transport.grpc.relay import Relay
 from dcnr.transport.port_mapping import PortMapper
+from dcnr.workers.executor import TorchExecutor, tensor_backend
+from dcnr.workers.serving.processes import PROGRAM, ServingProcesses
 
 if TYPE_CHECKING:
     from dcnr.transport.grpc.group import Leader

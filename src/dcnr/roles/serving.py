@@ -1,6 +1,6 @@
 """Entry point of a serving process, which runs the inference engine for one model, one pipeline stage of it, or a GGUF base and its adapters.
 
-``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.inference.processes`) closes its standard
+``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.workers.serving.processes`) closes its standard
 input to end it. It is a separate process so that a token never waits for a training task, and a crash of a kernel ends nothing else.
 """
 
@@ -16,10 +16,9 @@ from typing import TYPE_CHECKING
 from dcnr.platform import allocator, processes
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 4:
+if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 5:
     processes.replace([sys.executable, *sys.orig_argv[1:]])
 
-from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, UsageError
 from dcnr.roles.child import open_pipes
 from dcnr.runtime.frames import Pipes
@@ -27,8 +26,7 @@ from dcnr.runtime.frames import Pipes
 if TYPE_CHECKING:
     from dcnr.inference.compiler import Backend
     from dcnr.inference.constraints.matcher import Vocabulary
-    from dcnr.inference.loop import Codec
-    from dcnr.model.network import Network
+    from dcnr.workers.serving.loop import Codec
 
 logger = logging.getLogger("dcnr")
 
@@ -58,12 +56,12 @@ def main() -> int:
 
 
 def _serve(pipes: Pipes) -> None:
-    from dcnr.inference.loop import EngineLoop, run_later_stage
-    from dcnr.inference.model_runner import load
+    from dcnr.inference.model_runner import load, threads_for
     from dcnr.kernels.target import cache_in
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.model.io import node_packages
+    from dcnr.workers.serving.loop import EngineLoop, run_later_stage
 
     if folder := os.environ.get(KERNEL_CACHE):
         cache_in(Path(folder))
@@ -107,15 +105,10 @@ def chosen_target() -> str:
     return "" if target == "torch" else target
 
 
-def threads_for(written: Network, most: int) -> int:
-    """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences only the bits of torch."""
-    return min(most, 1 + written.active_parameter_count // LIMITS.parameters_per_serving_thread)
-
-
 def protobuf_codec() -> Codec:
-    from dcnr.inference.loop import Codec
     from dcnr.transport.grpc.codec import from_proto, parse, to_proto
     from dcnr.transport.grpc.generated.messages_pb2 import Ask
+    from dcnr.workers.serving.loop import Codec
 
     return Codec(
         lambda data: from_proto(parse(Ask, data)), lambda output: to_proto(output).SerializeToString(), load_vocabulary

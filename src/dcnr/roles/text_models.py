@@ -23,11 +23,11 @@ from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates, no_templat
 from dcnr.inference.chat.tools import CallFormat, with_template_ids
 from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import import_advice
+from dcnr.inference_types import LENGTH, STOP
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
 from dcnr.training.dataset import tokenizer_key

@@ -106,10 +106,6 @@ class ObjectTransfer(Protocol):
         """Upload an object. ``address``: of another PNode, which is only retried after progress."""
 
 
-PACKED = ".packed"
-"""Suffix of the files in which serving processes cache packed weights, in the folder of the weight cache."""
-
-
 class WeightFiles(Protocol):
     """The files of a PNode's weight cache. Calls block, and raise ``OSError``."""
 

@@ -46,9 +46,9 @@ from dcnr.errors import ComputeError, Unavailable
 from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
+from dcnr.model.weight_formats import PACKED
 from dcnr.platform import files
 from dcnr.platform.durable import Content, pieces, portable_name, read_file, remove, replace_durably, replacing
-from dcnr.runtime.ports import PACKED
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
 from dcnr.system.home_space import HomeSpace

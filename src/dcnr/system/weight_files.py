@@ -20,9 +20,9 @@ from dcnr.config import LIMITS
 from dcnr.errors import DISK_LIMIT, CorruptObject
 from dcnr.ids import Sha256, is_sha256
 from dcnr.model.memory import mb
+from dcnr.model.weight_formats import PACKED
 from dcnr.platform import files
 from dcnr.platform.durable import TEMPORARY, Content, open_file, pieces, remove, replace_same, replacing
-from dcnr.runtime.ports import PACKED
 from dcnr.session.pieces import Piece
 from dcnr.system.home_cleanup import cached_files
 from dcnr.system.home_space import HomeSpace, on_disk

@@ -36,7 +36,7 @@ NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the
 SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
-"""Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
+"""Name of the PNode feature of supporting :attr:`dcnr.inference_types.Ask.min_tokens`."""
 INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
 LONG_CONTEXT = "long-context"

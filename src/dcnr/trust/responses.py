@@ -14,10 +14,10 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId, is_sha256, sha256_of
+from dcnr.inference_types import Ask, Constraint, Sampling
 from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
-from dcnr.protocol.inference import Ask, Constraint, Sampling
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
 

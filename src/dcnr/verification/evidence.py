@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.errors import ComputeError
+from dcnr.inference.model_runner import threads_for
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.roles.capabilities import SERVING_THREADS
 from dcnr.roles.compute_child import run_child
-from dcnr.roles.serving import threads_for
 from dcnr.session.record import Record
 from dcnr.trust.evidence import AnyEvidence
 from dcnr.trust.receipts import StoredStateClaim

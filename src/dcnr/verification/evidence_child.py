@@ -46,7 +46,7 @@ class Rerun:
     """Recomputes a pipeline stage's step from the evidence of a failed audit, by running the PNode's code on the recorded inputs."""
 
     def __init__(self, evidence: Evidence, objects: Mapping[Sha256, bytes]) -> None:
-        from dcnr.compute.executor import TorchExecutor, tensor_backend
+        from dcnr.workers.executor import TorchExecutor, tensor_backend
 
         record = evidence.trained()
         self._claim = claim = evidence.claim

@@ -47,8 +47,8 @@ def recompute_sum(evidence: WrongSum, objects: Mapping[Sha256, bytes], portable:
     numeric_class = adopt(claimed.numeric_class, 1, portable, int8_base=record.recipe.int8_base)
     if numeric_class != claimed.numeric_class and not record.recipe.mixed:
         return {"numeric_class": numeric_class}
-    from dcnr.compute.data_parallel.executor import ModelExecutor
-    from dcnr.compute.executor import tensor_backend
+    from dcnr.workers.data_parallel.executor import ModelExecutor
+    from dcnr.workers.executor import tensor_backend
 
     table = CountedTable(tensor_backend(torch=not record.recipe.int8_base))
     run = ModelExecutor(table, _Objects(objects), engines=all_cores()).execute

@@ -32,7 +32,7 @@ _EVERY_ROLE = (
 )
 _ORCHESTRATOR = (
     "dcnr.data.remote.tables",
-    "dcnr.inference.numpy_sampler",
+    "dcnr.workers.numpy_sampler",
     "dcnr.store.folder",
     "dcnr.store.opening",
     "dcnr.dataservice.service",
@@ -43,10 +43,10 @@ _ORCHESTRATOR = (
 )
 _PNODE = (
     "dcnr.transport.grpc.data_client",
-    "dcnr.compute.executor",
+    "dcnr.workers.executor",
     "dcnr.dataservice.snapshot_store",
     "dcnr.pnode.pnode",
-    "dcnr.compute.data_parallel.executor",
+    "dcnr.workers.data_parallel.executor",
     "dcnr.roles.pnode",
     "dcnr.roles.pnode_process",
 )

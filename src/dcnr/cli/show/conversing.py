@@ -14,9 +14,9 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
 from dcnr.gateway.text_stream import TextChunk
+from dcnr.inference_types import LENGTH
 from dcnr.membership.names import invented
 from dcnr.platform.terminal import strip_controls
-from dcnr.protocol.inference import LENGTH
 
 STOPPED = "stopped"
 """Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.inference`."""

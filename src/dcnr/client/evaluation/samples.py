@@ -14,7 +14,7 @@ from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
 from dcnr.inference.special_tokens import end_tokens, named_tokens
-from dcnr.protocol.inference import Sampling
+from dcnr.inference_types import Sampling
 from dcnr.session.release import Release
 from dcnr.training.chat import Example
 

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 
 from dcnr.compute.backend import TorchBackend, from_array
-from dcnr.compute.data_parallel.executor import ModelExecutor
 from dcnr.compute.state import VNodeState
 from dcnr.errors import ComputeError
 from dcnr.ids import DatasetId, SessionId, Sha256
@@ -29,6 +28,7 @@ from dcnr.session.record import Record
 from dcnr.system.home import HomeObjects
 from dcnr.training.recipe import MIXED, AdamW, Constant, Recipe
 from dcnr.trust.tolerance import loss_distance, may_be_rounding
+from dcnr.workers.data_parallel.executor import ModelExecutor
 
 SUMS = (0,), (1,), (2, 3), (4, 5, 6, 7)
 """The microbatches of each audited sum of a step."""

@@ -11,10 +11,9 @@ import torch
 from torch import Tensor
 
 from dcnr.compute.backend import DTYPES, NAMES, canonical, from_array, view
-from dcnr.compute.data_parallel.whole_model import valid_targets
-from dcnr.compute.deviation import deviation
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState
+from dcnr.compute.whole_model import valid_targets
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -23,6 +22,7 @@ from dcnr.protocol.messages import Direction
 from dcnr.training.columns import reading
 from dcnr.training.recipe import AdamW, Recipe
 from dcnr.trust.tolerance import tolerance
+from dcnr.workers.deviation import deviation
 
 ROWS = 4
 Key = tuple[int, int, Direction, int]

@@ -19,7 +19,7 @@ Sent = tuple[Digest, tuple[int, ...], str]
 
 
 class MisbehavingExecutor(Executor):
-    """The simulated counterpart of :class:`dcnr.compute.misbehaving.MisbehavingExecutor`."""
+    """The simulated counterpart of :class:`dcnr.workers.misbehaving.MisbehavingExecutor`."""
 
     def __init__(self, table: HandleTable, oracles: Sequence[Oracle], kind: str) -> None:
         super().__init__(table, oracles, all_honest=False)

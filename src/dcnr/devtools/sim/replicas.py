@@ -13,9 +13,10 @@ from dcnr.devtools.sim.community import signer_of
 from dcnr.devtools.sim.process import Process, ServingProcess
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, Unavailable, Unreachable
+from dcnr.inference_types import LENGTH
 from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LENGTH, NOT_SERVING
+from dcnr.protocol.inference import NOT_SERVING
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 VOCABULARY: Final = 50

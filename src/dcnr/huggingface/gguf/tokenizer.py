@@ -21,7 +21,7 @@ from dcnr.huggingface.gguf import tokenizer_table as table
 from dcnr.huggingface.named_templates import merged_templates
 from dcnr.huggingface.tokenizer_classes import SENTENCEPIECE_DECODER, SPACE, STRIP_SPACE
 from dcnr.inference.chat.templates import PLAIN
-from dcnr.protocol.inference import RANGES
+from dcnr.inference_types import RANGES
 from dcnr.training.release_metadata import TOKENIZER_CONFIG
 
 _SQUARED_LENGTHS_MOST = 1 << 26

@@ -6,5 +6,5 @@ from importlib import metadata
 
 @cache
 def constraints_feature() -> str:
-    """The PNode feature that stands for the installed version of llguidance. Clients ask for :data:`~dcnr.protocol.inference.CONSTRAINTS`."""
+    """The PNode feature that stands for the installed version of llguidance. Clients ask for :data:`~dcnr.inference_types.CONSTRAINTS`."""
     return f"llguidance-{metadata.version('llguidance')}"

@@ -17,8 +17,8 @@ from llguidance import LLMatcher, LLParserLimits, LLTokenizer
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.inference.constraints import constraints_feature
+from dcnr.inference_types import Ask
 from dcnr.platform import machine
-from dcnr.protocol.inference import Ask
 
 _NO_FORCING = '\n%llguidance {"no_forcing": true}\n'
 """The model chooses the tokens also of text that the grammar dictates, so that masks only need the bytes of each token."""

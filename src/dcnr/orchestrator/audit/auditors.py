@@ -9,7 +9,6 @@ from functools import partial
 from dcnr.flow import Asked
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.model.int8_base import lacks_torch
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.evidence import EvidenceArchive
@@ -22,6 +21,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
+from dcnr.session.light_pnodes import lacks_torch
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome

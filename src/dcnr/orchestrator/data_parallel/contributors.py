@@ -8,7 +8,6 @@ from dcnr.config import TORCH_CPU_INDEX
 from dcnr.ids import Instance, PeerId
 from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json
-from dcnr.model.int8_base import lacks_torch
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import offer_for
@@ -16,6 +15,7 @@ from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software, ot
 from dcnr.orchestrator.session.views import SessionView, TrainingView
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
+from dcnr.session.light_pnodes import lacks_torch
 from dcnr.training.recipe import Recipe
 
 _FAILURE_CHARACTERS = 200

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
-from dcnr.model.int8_base import lacks_torch
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
@@ -21,6 +20,7 @@ from dcnr.orchestrator.placement.planner import Planner, plan
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
+from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import Base
 from dcnr.training.recipe import PORTABLE
 

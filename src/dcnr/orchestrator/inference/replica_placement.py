@@ -10,7 +10,6 @@ from dcnr.ids import NetworkId, PeerId
 from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
-from dcnr.model.int8_base import is_light
 from dcnr.model.lora import INT8
 from dcnr.model.memory import mb
 from dcnr.model.weight_formats import FALLBACK_FORMAT, GGUF_FORMAT, PAGED_KV_CACHE, WeightFormat
@@ -18,6 +17,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
+from dcnr.session.light_pnodes import is_light
 from dcnr.training.recipe import INFERENCE, LONG_CONTEXT, LORA
 
 TYPICAL_TOKENS: Final = 100

@@ -11,10 +11,11 @@ from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.compatibility import announced
 from dcnr.model.group_partition import Capacity, VNodes, cut
-from dcnr.model.int8_base import INT8_CLASS, is_light
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
+from dcnr.session.light_pnodes import is_light
 from dcnr.session.memory import hosted_bytes
 from dcnr.training.dataset import Manifest
 from dcnr.training.recipe import LORA_INT8, MIXED, Recipe

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from dcnr.config import WINDOWS_FACT
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import announced
-from dcnr.model.int8_base import lacks_torch
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.session.views import SessionView
-from dcnr.protocol.registration import NO_TORCH, WINDOWS_FACT, Capabilities
+from dcnr.protocol.registration import NO_TORCH, Capabilities
+from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.release import release_in
 from dcnr.training.recipe import PORTABLE, RELEASES
 

@@ -20,8 +20,6 @@ Microbatches = tuple[int, ...]
 """Indexes of microbatches, ascending."""
 MEMBER_LOST = "a member of its group is lost"
 """Prefix of a task's failure reason if a machine of the group was lost, which is not the session's fault."""
-NO_KERNELS = "the native kernels cannot train on int8 weights"
-"""Prefix of a task's failure reason if the kernels do not compile on a machine, or fail their known-answer test."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,7 +12,7 @@ from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId,
 from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.int8_base import INT8_CLASS, lacks_torch
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import for_serving
@@ -33,6 +33,7 @@ from dcnr.pnode.packed_files import PackedFile, Replicas, shared_bytes
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
+from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import Entry, Kind
 from dcnr.session.record import Record
 from dcnr.session.release import release_in

@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map
 from torch.utils.backend_registration import _setup_privateuseone_for_python_backend
 
-from dcnr.compute.gpu.devices import Device
+from dcnr.workers.gpu.devices import Device
 
 _SPEEDUP: Final = 1000.0
 """Factor by which the device's clock makes it seem faster than it is."""

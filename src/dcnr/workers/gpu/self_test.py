@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import torch
 from torch import Tensor
 
-from dcnr.compute.gpu.devices import Device
 from dcnr.compute.node_probes import run_example
 from dcnr.compute.segment_program import KERNEL_ERRORS
 from dcnr.errors import ComputeError
 from dcnr.model.types import CATALOGUE
+from dcnr.workers.gpu.devices import Device
 
 TOLERANCE = 1e-4
 """Largest error of a tensor, relative to its norm. Another order of summation gives 1e-6, TF32 about 1e-3."""

@@ -16,8 +16,8 @@ from dcnr.ids import VNodeId
 from dcnr.inference.decoder import Value
 from dcnr.inference.model_runner import Batch
 from dcnr.inference.sampler import Sampled, TokenQuery
+from dcnr.inference_types import Sampling, TokenLogprobs
 from dcnr.kernels.binding import NDArray
-from dcnr.protocol.inference import Sampling, TokenLogprobs
 
 _QUERIES = "questions"
 """The JSON key of a batch's sampler queries."""

@@ -13,10 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from dcnr.compute.data_parallel.parcels import packed, unpacked
-from dcnr.compute.data_parallel.partition import ModelPartition
-from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.engine import Engines, no_engines
+from dcnr.compute.whole_model import WholeModel
 from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -24,6 +22,8 @@ from dcnr.platform import allocator
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Parcel
 from dcnr.session.record import Record
+from dcnr.workers.data_parallel.parcels import packed, unpacked
+from dcnr.workers.data_parallel.partition import ModelPartition
 
 _METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswith("_"))
 

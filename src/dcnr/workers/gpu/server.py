@@ -10,19 +10,19 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from dcnr.compute.data_parallel.parcels import packed, unpacked
-from dcnr.compute.data_parallel.remote_partition import whole_model
-from dcnr.compute.gpu import devices, self_test
 from dcnr.compute.gradients import Gradients
 from dcnr.compute.published_weights import PublishedWeights
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.ids import VNodeId
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Parcel
+from dcnr.workers.data_parallel.parcels import packed, unpacked
+from dcnr.workers.data_parallel.remote_partition import whole_model
+from dcnr.workers.gpu import devices, self_test
 
 
 class GpuServer:
-    """Serves the calls of :class:`~dcnr.compute.gpu.offload.Offload`, one at a time (a :class:`dcnr.runtime.ports.Executor`)."""
+    """Serves the calls of :class:`~dcnr.workers.gpu.offload.Offload`, one at a time (a :class:`dcnr.runtime.ports.Executor`)."""
 
     def __init__(self) -> None:
         self._weights: dict[int, dict[VNodeId, PublishedWeights]] = {}
@@ -35,7 +35,7 @@ class GpuServer:
     def select(self, name: str, limit_bytes: int) -> dict[str, Any]:
         """Configures a device and runs its self-test. Returns facts about it. Raises :class:`~dcnr.errors.ComputeError`."""
         if name.startswith("emulated"):
-            from dcnr.compute.gpu import emulated
+            from dcnr.workers.gpu import emulated
 
             self._device = emulated.select(name, limit_bytes)
         else:

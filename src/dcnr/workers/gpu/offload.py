@@ -17,12 +17,9 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from dcnr.compute.data_parallel.parcels import packed, unpacked
-from dcnr.compute.data_parallel.partition import StepTensors
-from dcnr.compute.data_parallel.sum_distance import SumDistance
-from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.published_weights import PublishedWeights
 from dcnr.compute.quantization import QuantizedGradients
+from dcnr.compute.whole_model import WholeModel
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
@@ -32,6 +29,9 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Parcel
 from dcnr.session.shards import trained_values
 from dcnr.trust.tolerance import SUM_TOLERANCE, loss_distance
+from dcnr.workers.data_parallel.parcels import packed, unpacked
+from dcnr.workers.data_parallel.partition import StepTensors
+from dcnr.workers.data_parallel.sum_distance import SumDistance
 
 MARGIN = 0.5
 """Share of the audits' tolerance within which the GPU must agree with this PNode's CPU. The rest is left for the auditor's CPU."""
@@ -53,7 +53,7 @@ class Gpu(Protocol):
         """Starts a process for the GPU, and waits for its self-test. Raises :class:`ComputeError`."""
 
     def call(self, parcel: Parcel, deadline_s: float) -> Parcel:
-        """Calls a method of :class:`~dcnr.compute.gpu.server.GpuServer`. Raises :class:`ComputeError`."""
+        """Calls a method of :class:`~dcnr.workers.gpu.server.GpuServer`. Raises :class:`ComputeError`."""
 
     def end(self, failure: str = "") -> None:
         """Ends the GPU's process. A ``failure`` is shown to the volunteer."""

@@ -16,13 +16,13 @@ from typing import Generic, Literal, TypeVar
 
 import numpy as np
 
-from dcnr.compute.data_parallel import entropy_coding
-from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.compute.tensors import Tensor, view
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.session.shards import SHARDS_MOST
+from dcnr.workers.data_parallel import entropy_coding
+from dcnr.workers.data_parallel.entropy_coding import Array
 
 ShardKind = Literal["sum", "update", "weights"]
 BufferSpec = tuple[int, str]

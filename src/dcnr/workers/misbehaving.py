@@ -11,12 +11,12 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from dcnr.compute.executor import put
 from dcnr.compute.state import VNodeState
 from dcnr.machine import TensorRef
 from dcnr.pnode import tasks as t
 from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
 from dcnr.runtime.ports import Executor, TensorTable
+from dcnr.workers.executor import put
 
 SCALE = 1.05
 NOISE = 0.1

@@ -6,8 +6,8 @@ import math
 
 import numpy as np
 
-from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.trust.tolerance import FAR, FLIPS_FORGIVEN, LOGIT_ERROR, SUM_TOLERANCE
+from dcnr.workers.data_parallel.entropy_coding import Array
 
 
 class SumDistance:

@@ -15,20 +15,20 @@ from itertools import zip_longest
 
 import numpy as np
 
-from dcnr.compute.data_parallel import shards
-from dcnr.compute.data_parallel.entropy_coding import Array
-from dcnr.compute.data_parallel.partition import ModelPartition
-from dcnr.compute.data_parallel.shards import BufferSpec, PartitionedBuffer, ShardLabel, joined, labels
-from dcnr.compute.data_parallel.sum_distance import SumDistance
-from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.quantization import row_count, smallest
 from dcnr.compute.state import is_shared, layout
+from dcnr.compute.whole_model import WholeModel
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.platform.durable import Content
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Objects
+from dcnr.workers.data_parallel import shards
+from dcnr.workers.data_parallel.entropy_coding import Array
+from dcnr.workers.data_parallel.partition import ModelPartition
+from dcnr.workers.data_parallel.shards import BufferSpec, PartitionedBuffer, ShardLabel, joined, labels
+from dcnr.workers.data_parallel.sum_distance import SumDistance
 
 
 class ShardIO:

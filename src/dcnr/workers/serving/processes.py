@@ -25,7 +25,6 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.constraints.sandbox import GrammarSandbox
-from dcnr.inference.serving_process import ServingProcess
 from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
@@ -36,6 +35,7 @@ from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog
 from dcnr.training.dataset import tokenizer_key
 from dcnr.trust.responses import ANSWER, ResponseReceipt
+from dcnr.workers.serving.serving_process import ServingProcess
 
 logger = logging.getLogger(__name__)
 

@@ -15,17 +15,17 @@ from typing import Any
 import numpy as np
 
 from dcnr.compute.arithmetic import arithmetic_of
-from dcnr.compute.data_parallel.entropy_coding import Array
-from dcnr.compute.data_parallel.shards import FlatBuffer
-from dcnr.compute.data_parallel.whole_model import Changes, Outcome, Outputs, WholeModel
 from dcnr.compute.engine import load_state
 from dcnr.compute.published_weights import PublishedWeights
 from dcnr.compute.quantization import QuantizedDelta, QuantizedGradients, row_count
 from dcnr.compute.state import VNodeState, is_shared, layout
 from dcnr.compute.tensors import Tensor, view
+from dcnr.compute.whole_model import Changes, Outcome, Outputs, WholeModel
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.platform.durable import Content
+from dcnr.workers.data_parallel.entropy_coding import Array
+from dcnr.workers.data_parallel.shards import FlatBuffer
 
 _Sums = dict[VNodeId, QuantizedGradients]
 

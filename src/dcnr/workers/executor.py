@@ -12,7 +12,6 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dcnr.compute.deviation import deviation
 from dcnr.compute.engine import Engines, load_state, no_engines, program_of
 from dcnr.compute.gradients import Gradients
 from dcnr.compute.program import Parameters, Program
@@ -28,6 +27,7 @@ from dcnr.runtime.ports import TensorBackend, TensorTable
 from dcnr.runtime.tensors import NumpyBackend
 from dcnr.training.recipe import grad_scale
 from dcnr.trust.bounds import TensorMeasure
+from dcnr.workers.deviation import deviation
 
 PROGRAMS_MOST = 64
 """Number of compiled segments that are kept. A program is small and fast to create, so the oldest is dropped first."""

@@ -31,11 +31,11 @@ from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import Batch, ModelRunner, stored_adapter
-from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
-from dcnr.protocol.inference import LENGTH, Answered, Ask
+from dcnr.inference_types import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
+from dcnr.workers.serving.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
 
 _MIN_PREFILL_TOKENS = 8
 """Lower bound on the prefill token budget that is derived from the measured speed, however slow the machine is or may be."""

@@ -21,23 +21,23 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dcnr.compute import environment
-from dcnr.compute.data_parallel.partition import ModelPartition
-from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_model
-from dcnr.compute.data_parallel.shard_io import ShardIO, expect_new, label_of, put
-from dcnr.compute.data_parallel.shards import labels
-from dcnr.compute.data_parallel.whole_model import HERE, Outputs
 from dcnr.compute.engine import Engines, no_engines
 from dcnr.compute.state import VNodeState
 from dcnr.compute.tensors import Tensor
+from dcnr.compute.whole_model import HERE, Outputs
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.model.network import Segment
 from dcnr.platform import allocator
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import MemberCalls, Objects, TensorTable
+from dcnr.workers.data_parallel.partition import ModelPartition
+from dcnr.workers.data_parallel.remote_partition import RemotePartition, whole_model
+from dcnr.workers.data_parallel.shard_io import ShardIO, expect_new, label_of, put
+from dcnr.workers.data_parallel.shards import labels
 
 if TYPE_CHECKING:
-    from dcnr.compute.gpu.offload import Gpu, Offload
+    from dcnr.workers.gpu.offload import Gpu, Offload
 
 _NOTHING: Final = t.Sliced(slices=())
 _T = TypeVar("_T")
@@ -113,7 +113,7 @@ class ModelExecutor:
                 and self._offload is None
                 and not (task.shares or self._model.whole.network.int8_base)
             ):
-                from dcnr.compute.gpu.offload import Offload
+                from dcnr.workers.gpu.offload import Offload
 
                 self._offload = Offload(self._gpu, task)
             allocator.return_freed_memory()

@@ -1,0 +1,120 @@
+"""The requests and outputs of the inference engine. :mod:`dcnr.protocol.inference` sends the same classes between peers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from dcnr.message import Message, Signed
+
+STOP, LENGTH = "stop", "length"
+"""Finish reasons of a completion: a stop token was sampled, or ``max_tokens`` was reached."""
+CONSTRAINTS = "llguidance-1.9.1"
+"""The PNode feature of supporting :class:`Constraint`. It names the version of llguidance, because token masks depend on that."""
+LOGIT_BIAS_MOST = 100.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sampling(Message):
+    """Sampling parameters. The random draw for a position depends only on the seed and the position."""
+
+    temperature: float = 1.0
+    """Softmax temperature; 0 = greedy decoding."""
+    top_k: int = 0
+    """Number of most probable tokens to sample from; 0 = all."""
+    top_p: float = 1.0
+    min_p: float = 0.0
+    repetition_penalty: float = 1.0
+    presence_penalty: float = 0.0
+    frequency_penalty: float = 0.0
+    seed: int = 0
+
+
+class Range(NamedTuple):
+    least: float
+    most: float
+
+
+RANGES: Final[Mapping[str, Range]] = {
+    "temperature": Range(0.0, 100.0),
+    "top_k": Range(0, 2**31 - 1),
+    "top_p": Range(0.0, 1.0),
+    "min_p": Range(0.0, 1.0),
+    # Outside this range logits could become infinite, which would end the process and all its requests.
+    "repetition_penalty": Range(0.01, 100.0),
+    "presence_penalty": Range(-100.0, 100.0),
+    "frequency_penalty": Range(-100.0, 100.0),
+}
+"""The allowed range of each field of :class:`Sampling`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Constraint(Message):
+    """Restricts or biases the tokens of a completion. The client sets ``tokenizer`` and ``feature``."""
+
+    grammar: str = ""
+    """A grammar in llguidance's Lark syntax. Stop tokens are only sampled when the completion matches it; '' = any text."""
+    logit_bias: tuple[tuple[int, float], ...] = ()
+    """Token ids, each with a value from -100 to 100 that is added to its logit."""
+    tokenizer: str = ""
+    """The sha256 of the tokenizer's file, which gives each token's bytes."""
+    feature: str = ""
+    """The client's :data:`CONSTRAINTS`, which a replica and its auditors must have."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ask(Message):
+    """An inference request to a replica: a stream of :class:`Answered`. Replicas of one serving class give the same completion, so on
+    failover another replica continues from the tokens so far."""
+
+    serving: str
+    token: str
+    """Access token, from :class:`dcnr.protocol.inference.Replica`."""
+    prompt: tuple[int, ...]
+    max_tokens: int
+    """Maximum length of the completion, the ``given`` tokens included. 0 is only useful with ``prompt_logprobs``."""
+    sampling: Sampling
+    given: int = 0
+    """Number of tokens at the end of ``prompt`` that already belong to the completion, after a failover."""
+    stop: tuple[int, ...] = ()
+    """Stop tokens. A sampled one is the completion's last token."""
+    logprobs: int = -1
+    """Number of top alternatives to return with each token's log probability; -1 = no log probabilities."""
+    prompt_logprobs: bool = False
+    """Whether the log probabilities of the prompt's tokens are returned too."""
+    min_tokens: int = 0
+    """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
+    cache_salt: str = ""
+    """Only requests with the same salt share entries of the prefix cache, whose hits would reveal what others have asked or were told.
+    A full replica divides its batch equally among the salts."""
+    constraint: Constraint | None = None
+    """PNodes of version 0.2.0 ignore it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TokenLogprobs(Message):
+    """A token's log probability, before the settings of :class:`Sampling` apply."""
+
+    token: int
+    logprob: float
+    top_tokens: tuple[int, ...] = ()
+    """The most probable tokens at this position, in descending order."""
+    top_logprobs: tuple[float, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answered(Message):
+    """The next tokens of a streamed completion. An empty message is a keepalive during queueing or a long prefill."""
+
+    tokens: tuple[int, ...] = ()
+    logprobs: tuple[TokenLogprobs, ...] = ()
+    """Log probabilities of ``tokens``, if they were requested."""
+    finish: str = ""
+    """Finish reason, only in the last message: ``stop`` or ``length``."""
+    cached: int = 0
+    """Number of prompt tokens that came from the prefix cache, sent with the first tokens."""
+    prompt_logprobs: tuple[TokenLogprobs, ...] = ()
+    """Log probabilities of the next prompt tokens, starting at the second. All are sent before the completion."""
+    receipt: tuple[Signed, ...] = ()
+    """The PNode's signed :class:`dcnr.trust.responses.ResponseReceipt`, in the last message and only in a community."""
