@@ -25,6 +25,10 @@ PURE = (
     "protocol",
     "model",
     "session",
+    "training",
+    "message",
+    "inference_types",
+    "json_documents",
     "membership",
     "trust",
     "people",
@@ -37,7 +41,7 @@ PURE = (
     "inference.sampling_defaults",
     "inference.special_tokens",
 )
-IMPURE = ("model.io",)
+IMPURE = ("model.io", "model.gguf_blocks", "training.conversion")
 ALLOWED = {
     "__future__",
     "abc",

@@ -19,7 +19,11 @@ BROAD = {
 """Process boundaries: where ``except Exception`` may stand, and how often. Each logs the error with its context."""
 COMMANDS = ("dcnr.cli", "dcnr.devtools.bench", "dcnr.devtools.faults")
 EXITS = ("sys.exit", "exit", "quit", "os._exit", "logging.basicConfig", "structlog.configure", "os.getenv")
-PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute", "dcnr.platform")
+PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute", "dcnr.workers", "dcnr.platform")
+READS_ENVIRONMENT = {
+    "dcnr.runtime.supervisor": "it hands its own environment on to its children",
+    "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
+}
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")
 STARTED_BY_NAME = {
     "dcnr": "the package",
@@ -61,7 +65,7 @@ def test_library_code_leaves_process_and_environment_alone() -> None:
         if belongs_to(path, PROCESS_OWNERS):
             continue
         used = [(line, name) for line, name, _ in code(path).calls if name in EXITS]
-        if module_name(path) != "dcnr.runtime.supervisor":  # It hands its own environment on to its children.
+        if module_name(path) not in READS_ENVIRONMENT:
             used += [(line, "os.environ") for line in code(path).environ]
         found += [
             f"{at(path, line)}: found {name}, expected it in {', '.join(PROCESS_OWNERS)} only" for line, name in used

@@ -2,9 +2,9 @@
 
 from functools import cache
 
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.inference.chat.call_probe import PROBES, recognized
 from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.rendering import render
 
 _TURN = "{{ '<|im_start|>' + m.role + '\\n' + m.content }}"
 HERMES = (

@@ -14,10 +14,10 @@ import pytest
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
 from dcnr.client.replicas import analysed, expected_context
+from dcnr.completions.outputs import TokenChunk
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
-from dcnr.inference.outputs import TokenChunk
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json

@@ -16,12 +16,12 @@ from tokenizers import AddedToken, Tokenizer
 
 from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.ports import ReadOptions
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import read_conversation
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.config import LIMITS
 from dcnr.data.text import load_tokenizer, train_tokenizer
-from dcnr.gateway.fields import Fields
-from dcnr.gateway.messages import read_conversation
 from dcnr.inference.chat.output import OutputFormat, OutputParser, has_thinking_switch, reasoning_markers
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, Vocabulary
 from dcnr.inference.detokenizer import Detokenizer, decoded

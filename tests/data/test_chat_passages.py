@@ -8,11 +8,11 @@ import pytest
 from tokenizers import AddedToken, Tokenizer, normalizers
 
 from dcnr.cli.data_export import _records
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import read_chat_input, read_conversation
 from dcnr.config import LIMITS
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text import byte_tokenizer, load_tokenizer
-from dcnr.gateway.fields import Fields
-from dcnr.gateway.messages import read_chat_input, read_conversation
 from dcnr.gateway.passages import prompt_with_sources
 from dcnr.people import documents
 from dcnr.people.documents import Passage, message_with_passages, with_passages

@@ -16,12 +16,13 @@ from tokenizers import AddedToken, Tokenizer
 
 from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.ports import ReadOptions
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.data.chat.uploads import read_upload
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.errors import InvalidData, UsageError
 from dcnr.inference.chat.output import OutputFormat, OutputParser, reasoning_markers
-from dcnr.inference.chat.rendering import render
-from dcnr.inference.chat.templates import PLAIN, ChatTemplates
+from dcnr.inference.chat.templates import PLAIN
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.inference.constraints.schemas import closed

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.hub import with_hub
 from dcnr.cli.main import app
-from dcnr.inference.chat.templates import ChatTemplates
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.roles.text_models import TextModels
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server

@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass, field, replace
 
+from dcnr.completions.ports import Prompt
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.errors import UsageError
-from dcnr.gateway.ports import Prompt
 from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import with_template_ids
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature
 from dcnr.inference_types import Ask, Sampling

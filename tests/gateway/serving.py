@@ -18,6 +18,7 @@ import aiohttp
 import tokenizers
 import uvicorn.server
 
+from dcnr.completions.ports import Prompt
 from dcnr.config import Limits
 from dcnr.data.chat.uploads import read_upload
 from dcnr.data.text import byte_tokenizer, load_tokenizer
@@ -25,7 +26,7 @@ from dcnr.errors import UnknownName
 from dcnr.gateway.application import application
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_models import People
-from dcnr.gateway.ports import Listed, Prompt, ServingState
+from dcnr.gateway.ports import Listed, ServingState
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.inference_types import LENGTH, STOP, Answered, Sampling, TokenLogprobs
 from dcnr.retrieval.library import Library

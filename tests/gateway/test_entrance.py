@@ -9,11 +9,11 @@ import aiohttp
 import pytest
 
 from dcnr.cli.gateway import parse_origins
+from dcnr.completions.text_stream import TextChunk
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.gateway.middleware import Access, RequestGuard
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.text_stream import TextChunk
 from tests.gateway.serving import Model, asked, events, post, served
 
 CHAT = "/v1/chat/completions"

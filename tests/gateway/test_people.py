@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
+from dcnr.completions.ports import Prompt
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.gateway.ballots import answer_pair
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_keys import PersonalKeys
-from dcnr.gateway.ports import Prompt
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, Piece, served

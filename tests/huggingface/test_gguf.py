@@ -17,6 +17,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli import export
 from dcnr.cli.main import app
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import byte_tokenizer, load_tokenizer
 from dcnr.errors import InvalidData, InvalidNetwork
@@ -25,7 +26,6 @@ from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import family_of
 from dcnr.huggingface.gguf import file as gguf_file
 from dcnr.huggingface.gguf.tokenizer_table import LLAMA3_WORDS, TEKKEN_WORDS
-from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import PLAIN
 from dcnr.installation import extra_command
 from dcnr.model.analysis import analyse

@@ -8,16 +8,16 @@ import pytest
 from gguf import TokenType
 
 import dcnr
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import UsageError
 from dcnr.huggingface.gguf.importing import read_gguf
 from dcnr.huggingface.gguf.sources import on_disk
 from dcnr.huggingface.gguf.tokenizer_table import BYTES
+from dcnr.huggingface.sources import locate, resolved
 from dcnr.inference.chat.output import reasoning_markers
-from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.templates import no_template_warning
-from dcnr.roles.model_sources import locate, resolved
 from dcnr.roles.template_sources import given_template
 from tests import hub_server
 from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten

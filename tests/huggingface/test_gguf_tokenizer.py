@@ -15,6 +15,7 @@ import pytest
 from gguf import TokenType
 from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import InvalidData, InvalidNetwork
@@ -25,7 +26,6 @@ from dcnr.huggingface.gguf.text import GgufText
 from dcnr.huggingface.gguf.tokenizer import read_text
 from dcnr.huggingface.gguf.tokenizer_table import BYTES, GEMMA4_MARKUP, PRE_TOKENIZERS
 from dcnr.huggingface.tokenizer_files import read_tokenizer
-from dcnr.inference.chat.rendering import render
 from dcnr.training.release_metadata import TOKENIZER_CONFIG
 from tests import llama_cpp
 from tests.huggingface import text_folders as texts

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.huggingface.small_files import read_template
-from dcnr.inference.chat.rendering import render
 from dcnr.inference.special_tokens import document_separator, end_tokens
 from tests.huggingface.text_folders import CHATML, byte_level
 from tests.tool_templates import TEMPLATES, TOOLS, call_format

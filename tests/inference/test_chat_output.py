@@ -10,8 +10,8 @@ from itertools import accumulate
 import numpy as np
 import pytest
 
+from dcnr.completions.sandboxes.rendering import render
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall, reasoning_markers
-from dcnr.inference.chat.rendering import render
 from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, template_call, with_template_ids
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary, constraints_feature

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.config import Limits
 from dcnr.errors import Unavailable, UsageError
-from dcnr.inference.chat.templates import ChatTemplates
 from tests.portable import UNDER_WINE
 
 pytestmark = pytest.mark.portable

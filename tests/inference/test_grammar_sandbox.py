@@ -7,11 +7,11 @@ from dataclasses import replace
 import psutil
 import pytest
 
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import LIMITS
 from dcnr.errors import NoCapacity, UsageError
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.constraints.grammar import grammar_of
-from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.constraints.schemas import prepared
 from tests.portable import UNDER_WINE
 

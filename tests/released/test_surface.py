@@ -21,8 +21,8 @@ import typer.main
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client import blocking, connect
+from dcnr.completions.outputs import TokenChunk
 from dcnr.config import LIMITS, Limits
-from dcnr.inference.outputs import TokenChunk
 from tests.released import FOLDER, SOURCES, SURFACE, python_path
 from tests.sources import SRC
 
@@ -47,8 +47,8 @@ STARTED = (
     "dcnr.cli.processes.verify_child",
     "dcnr.data.documents.extraction",
     "dcnr.gateway.chat.rendering",
-    "dcnr.inference.chat.rendering",
-    "dcnr.inference.constraints.compilation",
+    "dcnr.completions.sandboxes.rendering",
+    "dcnr.completions.sandboxes.compilation",
     "dcnr.roles.contributing",
     "dcnr.roles.gpu",
     "dcnr.roles.kernel_process",

@@ -123,7 +123,7 @@ def default_model(net: Client) -> str:
 def _conversation(address: str, target: str, settings: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
     from dcnr.cli.conversation import Conversation
     from dcnr.client.blocking import LoopThread
-    from dcnr.inference.chat.templates import ChatTemplates
+    from dcnr.completions.sandboxes.chat_templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 

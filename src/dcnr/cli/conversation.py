@@ -7,9 +7,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dcnr.gateway.ports import Prompt, TextModel, TextModels
-from dcnr.gateway.reasoning import reasoning_after
-from dcnr.gateway.text_stream import CompletionParams, TextChunk, complete
+from dcnr.completions.ports import Prompt
+from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.gateway.ports import TextModel, TextModels
 from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.sampling_defaults import own_sampling

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dcnr.huggingface.adapters import AdapterFolder
     from dcnr.huggingface.gguf.sources import GgufSource
     from dcnr.huggingface.hub import OnHub
-    from dcnr.roles.model_sources import Source
+    from dcnr.huggingface.sources import Source
     from dcnr.session.release import ReleaseInfo
 
 ContextOption = Annotated[
@@ -67,7 +67,7 @@ def import_hf(
     """
     from dcnr.huggingface.adapters import is_adapter
     from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.roles.model_sources import locate, resolved
+    from dcnr.huggingface.sources import locate, resolved
     from dcnr.session.release import check_release_name
 
     if name:
@@ -109,7 +109,7 @@ def import_gguf(
     The tokenizer and the chat template come from the file. A model that is not supported is refused before its download.
     """
     from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.roles.model_sources import locate, resolved
+    from dcnr.huggingface.sources import locate, resolved
     from dcnr.session.release import check_release_name
 
     if name:

@@ -82,7 +82,7 @@ def _folder(source: str, revision: str, yes: bool) -> Path:
     from dcnr.huggingface import hub, read_definition
     from dcnr.huggingface.adapters import is_adapter
     from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.roles.model_sources import locate, resolved
+    from dcnr.huggingface.sources import locate, resolved
 
     try:
         found = resolved(locate(source, revision))

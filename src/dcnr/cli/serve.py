@@ -68,9 +68,9 @@ def serve(
     check_precision(serve_precision)
     exposure, state = Exposure.of(listen, "", None, None), state_folder()
     keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
+    from dcnr.huggingface.sources import is_published
     from dcnr.roles.client import connect
     from dcnr.roles.gateway import run_gateway
-    from dcnr.roles.model_sources import is_published
     from dcnr.roles.web import listening, reachable_url
 
     is_folder = bool(name) and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json"))

@@ -173,11 +173,11 @@ def train(
     from dcnr.cli.show.evaluation import show_learned
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
+    from dcnr.huggingface.sources import is_published
     from dcnr.model.node_type import PRECISIONS
     from dcnr.people.submissions import DATASET
     from dcnr.planning.remarks import idle_remark, mixed_remark
     from dcnr.roles.client import check_reading
-    from dcnr.roles.model_sources import is_published
     from dcnr.session.record import check_name
 
     steps, precision = options["steps"], options["precision"]

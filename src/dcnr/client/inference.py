@@ -15,9 +15,9 @@ from dataclasses import dataclass, field, replace
 from typing import Self
 
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
+from dcnr.completions.outputs import TokenChunk
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
-from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.validation import fitting_tokens, only_scores, too_long
 from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.protocol import messages as m

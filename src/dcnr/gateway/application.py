@@ -10,6 +10,7 @@ from starlette.middleware import Middleware
 from starlette.middleware.errors import ServerErrorMiddleware
 from starlette.routing import Route
 
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError
 from dcnr.gateway import (
@@ -31,7 +32,6 @@ from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
-from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.session.release import CURRENT
 
 

@@ -20,18 +20,19 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import read_chat_input
+from dcnr.completions.ports import Prompt
+from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.text_stream import TextChunk, interleave
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
-from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.messages import read_chat_input
 from dcnr.gateway.passages import PASSAGES_MOST, allowed_model, numbered, prompt_with_sources
 from dcnr.gateway.personal_keys import Caller
-from dcnr.gateway.ports import Prompt, TextModel
-from dcnr.gateway.reasoning import reasoning_after
-from dcnr.gateway.text_stream import TextChunk, interleave
+from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room
 from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser

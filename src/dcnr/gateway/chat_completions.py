@@ -9,10 +9,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.completions.text_stream import TextChunk
+from dcnr.completions.tools import Tool
 from dcnr.gateway.generation import gateway_of, read_chat, read_request
-from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import logprob_entries
-from dcnr.gateway.tools import Tool
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.inference.chat.output import ToolCall
 from dcnr.inference_types import STOP

@@ -9,13 +9,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from dcnr.gateway.errors import check_length, fewest_tokens
-from dcnr.gateway.fields import Fields
+from dcnr.completions.parameters import read_completions
+from dcnr.completions.ports import Tokenizer
+from dcnr.completions.prompts import read_prompts
+from dcnr.completions.structured import read_structure
+from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
-from dcnr.gateway.ports import TextModel, Tokenizer
-from dcnr.gateway.structured import read_structure
-from dcnr.gateway.text_stream import TextChunk
-from dcnr.gateway.tokenization import finite, read_tokens, token_text
+from dcnr.gateway.tokenization import finite, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.inference_types import TokenLogprobs
 
@@ -26,21 +26,24 @@ _MAX_TOKENS = 16
 async def _complete(request: Request) -> Response:
     gateway = gateway_of(request)
     fields, model = await read_request(request)
-    prompts = await _read_prompts(fields, model, gateway.limits.http_answers)
+    prompts = await read_prompts(fields, model, gateway.limits.http_answers)
     echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
     # Some clients write false for none.
     scored = scored and fields.get("logprobs") is not False
-    generation = await read_generation(
-        gateway,
+    structure = await read_structure(fields, fields.fields("response_format"), model, gateway.limits)
+    completions = await read_completions(
         fields,
         model,
         prompts,
-        await read_structure(fields, fields.fields("response_format"), model, gateway.limits),
+        structure,
+        gateway.grammars,
+        gateway.limits,
         name="prompt",
         max_tokens=_MAX_TOKENS,
         logprobs=fields.integer("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
         prompt_logprobs=echo and scored,
     )
+    generation = read_generation(gateway, fields, model, prompts, structure, completions)
     texts = [_Formatter(model.tokenizer, params.prompt, echo=echo, scored=scored) for params in generation.completions]
     choice_format = ChoiceFormat(
         prefix="cmpl",
@@ -50,33 +53,6 @@ async def _complete(request: Request) -> Response:
         chunk=lambda number, part, first: texts[number].choice(number, part),
     )
     return await respond(gateway, ChoiceWriter(generation, choice_format))
-
-
-async def _read_prompts(fields: Fields, model: TextModel, most: int) -> list[tuple[int, ...]]:
-    """Parses and tokenizes ``prompt``: a string, a list of token ids, or a list of up to ``most`` of either."""
-    given = fields.get("prompt")
-    several = given if isinstance(given, list) and given and not isinstance(given[0], int) else [given]
-    if len(several) > most:  # Before they are encoded, which takes minutes for a million.
-        raise fields.refused("prompt", f"one request has at most {most} prompts, found {len(several)}")
-    prompts = []
-    for item in several:
-        match item:
-            case str() | None:
-                text = Fields({"prompt": item}).text("prompt")
-                check_length("prompt", fewest_tokens(model, len(text)), model.context)
-                tokens = await model.tokenizer.tokenize(text, begins=fields.flag("add_special_tokens", True))
-            case list():
-                check_length("prompt", len(item), model.context)
-                tokens = read_tokens(fields, "prompt", item, model)
-            case _:
-                raise fields.wrong("prompt", "a text, its tokens, or a list of either")
-        if not tokens:
-            if model.begin is None:
-                raise fields.refused("prompt", "this model needs at least one token to begin with")
-            tokens = (model.begin,)
-        check_length("prompt", len(tokens), model.context)  # Before the next one is tokenized.
-        prompts.append(tokens)
-    return prompts
 
 
 class _Formatter:

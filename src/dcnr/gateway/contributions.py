@@ -10,8 +10,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from dcnr.completions.fields import Fields
 from dcnr.errors import InvalidData, Refused, Unavailable
-from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
 from dcnr.inference.chat.output import has_thinking_switch

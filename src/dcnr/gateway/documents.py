@@ -10,9 +10,9 @@ from typing import Any
 from starlette.requests import Request
 from starlette.routing import Route
 
+from dcnr.completions.fields import Fields
 from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import key_of, people_of, route
-from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import gateway_of
 from dcnr.people.document_calls import list_documents
 from dcnr.people.documents import DocumentText

@@ -20,7 +20,6 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
-from dcnr.gateway.ports import TextModel
 from dcnr.inference.validation import TOO_LONG
 
 _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
@@ -57,22 +56,6 @@ _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
 MESSAGE_TOO_LONG = "the message is too long"
 """Start of the error for a message that exceeds the context even without the conversation before it."""
-_TOKEN_CHARACTERS_LEAST = 32
-"""Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
-
-
-def fewest_tokens(model: TextModel, characters: int) -> int:
-    """A lower bound for the tokens of a text, with which hopeless prompts are refused before they are tokenized."""
-    return characters // max(model.tokenizer.longest, _TOKEN_CHARACTERS_LEAST)
-
-
-def check_length(field: str, fewest: int, context: int) -> None:
-    """Raises :class:`UsageError` if a prompt of at least ``fewest`` tokens does not fit into the context."""
-    if fewest > context:
-        raise UsageError(
-            f"{TOO_LONG} {context} tokens. However, you requested at least {fewest} tokens in the prompt. Shorten it",
-            argument=field,
-        )
 
 
 def described(error: DCNRError) -> tuple[int, dict[str, Any]]:

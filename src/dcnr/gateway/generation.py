@@ -1,4 +1,4 @@
-"""Parses the fields that all generating endpoints share into the parameters of their completions."""
+"""Parses the requests of all generating endpoints: their model, their conversation with its passages, and their completions."""
 
 from __future__ import annotations
 
@@ -8,10 +8,20 @@ from typing import Any
 
 from starlette.requests import Request
 
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import read_chat_input
+from dcnr.completions.parameters import (
+    read_completions,
+    read_length,
+)
+from dcnr.completions.ports import Prompt
+from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
+from dcnr.completions.structured import Structure, read_structure
+from dcnr.completions.text_stream import CompletionParams
+from dcnr.completions.tools import Tool
 from dcnr.config import Limits
-from dcnr.errors import UnknownName, UsageError
-from dcnr.gateway.fields import Fields
-from dcnr.gateway.messages import read_chat_input
+from dcnr.errors import UnknownName
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.passages import (
     DOCUMENTS_SUFFIX,
@@ -23,30 +33,11 @@ from dcnr.gateway.passages import (
     reserved_tokens,
 )
 from dcnr.gateway.personal_models import People, PersonalModels
-from dcnr.gateway.ports import Prompt, TextModel, TextModels
-from dcnr.gateway.reasoning import reasoning_after
-from dcnr.gateway.structured import Structure, compiled, read_logit_bias, read_structure
-from dcnr.gateway.text_stream import CompletionParams
-from dcnr.gateway.tools import Tool
+from dcnr.gateway.ports import TextModel, TextModels
 from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.gateway.unsupported import refuse_unsupported
-from dcnr.inference.constraints.sandbox import GrammarSandbox
-from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.inference.validation import fitting_tokens
-from dcnr.inference_types import RANGES, Constraint, Sampling
 from dcnr.session.release import CURRENT
-
-_SEED_MOST = 2**63 - 1
-_ENDING_FIELDS = (
-    "stop",
-    "stop_token_ids",
-    "ignore_eos",
-    "min_tokens",
-    "include_stop_str_in_output",
-    "continue_final_message",
-)
-"""The fields that change where a message begins or ends. A constrained one is only valid as a whole."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,9 +113,20 @@ async def read_chat(
         fields = fields.with_defaults(temperature=min(own_sampling(model.generation).temperature, SOURCES_TEMPERATURE))
     reasoning = reasoning_after(model, prompt)
     structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
-    generation = await read_generation(
-        gateway, fields, model, [prompt.tokens], structure, name=name, max_tokens=None, chat=prompt, logprobs=logprobs
+    prompts = [prompt.tokens]
+    completions = await read_completions(
+        fields,
+        model,
+        prompts,
+        structure,
+        gateway.grammars,
+        gateway.limits,
+        name=name,
+        max_tokens=None,
+        chat=prompt,
+        logprobs=logprobs,
     )
+    generation = read_generation(gateway, fields, model, prompts, structure, completions)
     return replace(generation, about_prompt=about)
 
 
@@ -141,7 +143,7 @@ async def _read_prompt(
         sources = await library.search(chat.messages, PASSAGES_MOST)
         model = allowed_model(model, library, sources)
         reserved = await reserved_tokens(model, sources) if library.count else 0
-    room = prompt_room(model, _read_length(fields, limits.default_max_tokens, limits))
+    room = prompt_room(model, read_length(fields, limits.default_max_tokens, limits))
     if truncates:
         kept = await truncated(model, chat.messages, chat.variables, room - reserved)
         about["omitted_messages"], chat = len(chat.messages) - len(kept), replace(chat, messages=kept)
@@ -151,61 +153,15 @@ async def _read_prompt(
     return model, prompt, about
 
 
-async def read_generation(
+def read_generation(
     gateway: Gateway,
     fields: Fields,
     model: TextModel,
     prompts: Sequence[tuple[int, ...]],
     structure: Structure,
-    *,
-    name: str,
-    max_tokens: int | None,
-    chat: Prompt | None = None,
-    logprobs: int = -1,
-    prompt_logprobs: bool = False,
+    completions: Sequence[CompletionParams],
 ) -> GenerationRequest:
-    """Parses the fields that chat and completion requests share. Raises :class:`UsageError`.
-
-    ``name``: the field with the prompts. ``max_tokens``: the default; ``None`` = that of chats. ``chat``: the only prompt, if the request
-    is a conversation.
-    """
-    limits = gateway.limits
-    count = fields.integer("n", 1, 1, limits.http_answers)
-    if fields.integer("best_of", count, 1, limits.http_answers) != count:
-        raise fields.refused("best_of", "this gateway returns all completions. Use n")
-    if count * len(prompts) > limits.http_answers:
-        raise UsageError(
-            f"{len(prompts)} prompts with {count} completions each: one request has at most {limits.http_answers} completions"
-        )
-    sampling, seed = _read_sampling(fields, model.generation)
-    stops = (*_read_stop(fields, limits), *(chat.stop if chat and not structure.grammar else ()))
-    stop_tokens = _read_stop_tokens(fields, limits, model)
-    length = _read_length(fields, limits.default_max_tokens if max_tokens is None else max_tokens, limits)
-    min_tokens = fields.integer("min_tokens", 0, 0, length)
-    constraint = await _read_constraint(gateway, fields, model, structure)
-    completions = [
-        CompletionParams(
-            prompt=prompt,
-            max_tokens=(fitting := fitting_tokens(prompt, length, model.context, name)),
-            sampling=sampling,
-            # The completions of a prompt differ, but the first does not depend on ``n``.
-            seed=None if seed is None else (seed + number) & _SEED_MOST,
-            stop=stops,
-            logprobs=logprobs,
-            prompt_logprobs=prompt_logprobs,
-            begins=not chat.continued if chat else begins_text(model.tokenizer, prompt),
-            min_tokens=min(min_tokens, fitting),
-            include_stop=fields.flag("include_stop_str_in_output"),
-            skip_special=fields.flag("skip_special_tokens", True),
-            ignore_eos=fields.flag("ignore_eos"),
-            stop_tokens=stop_tokens,
-            constraint=constraint,
-            output=structure.output,
-            include_reasoning=fields.flag("include_reasoning", True),
-        )
-        for prompt in prompts
-        for number in range(count)
-    ]
+    """Parses the fields that say how the completions are sent. Raises :class:`UsageError`."""
     return GenerationRequest(
         name=gateway.model_name(fields),
         model=model,
@@ -216,67 +172,3 @@ async def read_generation(
         include_usage=fields.fields("stream_options").flag("include_usage"),
         continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
     )
-
-
-async def _read_constraint(
-    gateway: Gateway, fields: Fields, model: TextModel, structure: Structure
-) -> Constraint | None:
-    logit_bias, grammar = read_logit_bias(fields, model, gateway.limits), structure.grammar
-    if grammar:
-        culprit = "tools" if structure.output.calls else next(iter(structure.schemas))
-        if name := next(filter(fields.get, _ENDING_FIELDS), None):
-            raise fields.refused(
-                name, "it cannot be combined with a response format, or with forced, strict or restricted tools"
-            )
-        if not model.ends:
-            raise fields.refused(culprit, "this model has no end token, with which a constrained completion ends")
-        grammar = (await compiled(structure, culprit, model, gateway.grammars, gateway.limits)).grammar
-    return Constraint(grammar=grammar, logit_bias=logit_bias) if grammar or logit_bias else None
-
-
-def _read_length(fields: Fields, default: int, limits: Limits) -> int:
-    names = ("max_output_tokens", "max_completion_tokens")
-    name = next((name for name in names if fields.get(name) is not None), "max_tokens")
-    return fields.integer(name, default, 0, limits.integer_most)
-
-
-def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampling, int | None]:
-    own = own_sampling(generation)
-    sampling = Sampling(
-        temperature=fields.number("temperature", own.temperature, *RANGES["temperature"]),
-        top_p=fields.number("top_p", own.top_p, *RANGES["top_p"]),
-        min_p=fields.number("min_p", own.min_p, *RANGES["min_p"]),
-        # Some clients write -1 for all tokens.
-        top_k=max(0, fields.integer("top_k", own.top_k, -1, int(RANGES["top_k"].most))),
-        repetition_penalty=fields.number("repetition_penalty", own.repetition_penalty, *RANGES["repetition_penalty"]),
-        # OpenAI's API has this range.
-        presence_penalty=fields.number("presence_penalty", 0.0, -2.0, 2.0),
-        frequency_penalty=fields.number("frequency_penalty", 0.0, -2.0, 2.0),
-    )
-    seed = None if fields.get("seed") is None else fields.integer("seed", 0, -_SEED_MOST - 1, _SEED_MOST) & _SEED_MOST
-    return sampling, seed
-
-
-def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
-    """Parses ``stop``, a string or a list. Empty strings, which some clients send, are dropped: they would end a completion at once."""
-    given = fields.get("stop")
-    texts = [given] if isinstance(given, str) else given or []
-    if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-        raise fields.wrong("stop", "a text or a list of texts")
-    if len(texts) > limits.http_stop_texts or any(len(text) > limits.http_stop_characters for text in texts):
-        raise fields.refused(
-            "stop", f"at most {limits.http_stop_texts} texts of {limits.http_stop_characters} characters are possible"
-        )
-    return tuple(text for text in texts if text)
-
-
-def _read_stop_tokens(fields: Fields, limits: Limits, model: TextModel) -> tuple[int, ...]:
-    given, vocab = fields.get("stop_token_ids") or [], model.tokenizer.vocab
-    most = limits.max_stop_tokens - len(model.ends)
-    if (
-        not isinstance(given, list)
-        or len(given) > most
-        or not all(type(token) is int and 0 <= token < vocab for token in given)
-    ):
-        raise fields.wrong("stop_token_ids", f"a list of up to {most} token ids below {vocab}")
-    return tuple(given)

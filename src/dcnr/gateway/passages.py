@@ -9,8 +9,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from dcnr.gateway.messages import ChatInput
-from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.completions.messages import ChatInput
+from dcnr.completions.ports import Prompt
+from dcnr.gateway.ports import TextModel
 from dcnr.people.documents import Passage, message_with_passages, with_passages
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library

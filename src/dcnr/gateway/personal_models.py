@@ -11,12 +11,12 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass
 from typing import Any, cast
 
+from dcnr.completions.outputs import TokenChunk
 from dcnr.config import Limits
 from dcnr.errors import Refused, UnknownName
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
-from dcnr.inference.outputs import TokenChunk
 from dcnr.people.examples import RatedExample
 from dcnr.retrieval.library import Library
 from dcnr.session.release import CURRENT

@@ -12,13 +12,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.completions.fields import Fields
+from dcnr.completions.text_stream import TextChunk
+from dcnr.completions.tools import Tool
 from dcnr.errors import DCNRError
 from dcnr.gateway.errors import described
-from dcnr.gateway.fields import Fields
 from dcnr.gateway.generation import GenerationRequest, gateway_of, read_chat, read_request
-from dcnr.gateway.text_stream import TextChunk
 from dcnr.gateway.tokenization import logprob_entries
-from dcnr.gateway.tools import Tool
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event, respond
 from dcnr.inference_types import LENGTH

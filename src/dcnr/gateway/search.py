@@ -6,8 +6,8 @@ from typing import Any
 
 from starlette.requests import Request
 
+from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of, route
-from dcnr.gateway.fields import Fields
 from dcnr.gateway.passages import numbered
 
 _IDS_MOST = 200

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.gateway.fields import Fields
+from dcnr.completions.messages import read_conversation
+from dcnr.completions.ports import Tokenizer
+from dcnr.completions.prompts import read_tokens
+from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_request
-from dcnr.gateway.messages import read_conversation
-from dcnr.gateway.ports import TextModel, Tokenizer
-from dcnr.gateway.text_stream import TextChunk
 
 _LEAST_LOGPROB = -9999.0
 """The logprob that is reported for impossible tokens."""
@@ -46,14 +45,6 @@ def logprob_entries(tokenizer: Tokenizer, chunk: TextChunk) -> list[dict[str, An
         | {"top_logprobs": list(map(entry, item.logprobs.top_tokens, item.logprobs.top_logprobs))}
         for item in chunk.scored
     ]
-
-
-def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: TextModel) -> tuple[int, ...]:
-    """Validates a list of token ids. Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for an unknown id."""
-    if not all(type(token) is int for token in given):
-        raise fields.wrong(name, "tokens as integers")
-    model.tokenizer.raw(given)
-    return tuple(given)
 
 
 async def _tokenize(request: Request) -> Response:

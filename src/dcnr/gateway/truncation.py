@@ -13,8 +13,9 @@ from collections.abc import Mapping, Sequence
 from itertools import accumulate, pairwise
 from typing import Any
 
+from dcnr.completions.prompts import fewest_tokens
 from dcnr.errors import UsageError
-from dcnr.gateway.errors import MESSAGE_TOO_LONG, fewest_tokens
+from dcnr.gateway.errors import MESSAGE_TOO_LONG
 from dcnr.gateway.ports import TextModel
 
 _BLOCK_CHARACTERS = 16

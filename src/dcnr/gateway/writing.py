@@ -14,10 +14,10 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from dcnr.completions.text_stream import TextChunk, complete, interleave
 from dcnr.errors import DCNRError
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, GenerationRequest
-from dcnr.gateway.text_stream import TextChunk, complete, interleave
 
 
 class ResponseWriter(ABC):

@@ -15,12 +15,13 @@ from dcnr.errors import UnknownName, Unreachable, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.importing import ModelDescription, read_description
+from dcnr.huggingface.sources import is_published
 from dcnr.model.analysis import analyse
 from dcnr.model.io.yaml_file import load_analysed
 from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
-from dcnr.roles.model_sources import is_published, outside_network
+from dcnr.roles.model_sources import outside_network
 from dcnr.session.release import Release, tokenizer_of
 from dcnr.training.dataset import Manifest
 from dcnr.training.defaults import DataSize

@@ -85,11 +85,11 @@ async def serve_gateway(
     """Serves until ``stopping`` is set, and closes ``client``. Personal links name this gateway when ``announcing`` is set. ``signals``:
     the gateway is its process's only role, so it handles signals and reports to a supervising parent."""
     from dcnr.client.dashboard.watch import DashboardFeed
+    from dcnr.completions.sandboxes.chat_templates import ChatTemplates
     from dcnr.data.documents.reader import read_upload
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
-    from dcnr.inference.chat.templates import ChatTemplates
     from dcnr.retrieval.library import Library
     from dcnr.roles.text_models import TextModels
 

@@ -1,52 +1,29 @@
-"""Resolves the name of a published model for all commands and for ``dcnr.pretrained``: on the disk, in Ollama, or on the hub."""
+"""Decides whether the name in a command means a network's own model or a published one, and whether that is imported already."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.errors import Unavailable, UnknownName
 from dcnr.huggingface import hub
-from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
-from dcnr.huggingface.fields import CONFIG
-from dcnr.huggingface.gguf.ollama_store import in_ollama, ollama_manifests
-from dcnr.huggingface.gguf.sources import GgufSource, is_gguf_file, on_disk, on_hub
-from dcnr.huggingface.gguf.variants import LATEST, choice_remarks, is_gguf_name, model_files
-from dcnr.huggingface.small_files import file_in
+from dcnr.huggingface.gguf.sources import GgufSource
+from dcnr.huggingface.sources import (
+    hub_source,
+    is_published,
+    local_gguf,
+    manifest_of,
+    manifests_of,
+    means_gguf,
+    not_found,
+)
 from dcnr.ids import sha256_of
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.huggingface.gguf.importing import GgufImport
     from dcnr.session.release import ReleaseInfo
-
-Source = Path | hub.OnHub | GgufSource
-"""A folder or a model on the hub in the format of ``transformers`` or ``peft``, or a GGUF model."""
-_OLLAMA_FOLDERS = ("~/.ollama/models", "/usr/share/ollama/.ollama/models")
-"""Where Ollama keeps the models of a user on all systems, and those of its Linux service."""
-
-
-def locate(source: str | Path, revision: str = "", *, only_gguf: bool = False) -> Path | GgufSource | tuple[str, str]:
-    """Finds a model on this machine, or returns its name and revision on the hub. Raises :class:`UsageError` and :class:`UnknownName`."""
-    text, path = str(source), Path(os.path.expanduser(source))
-    if local := on_disk(path) if only_gguf and os.path.exists(path) else _local(text):
-        if revision:
-            raise UsageError(f"revision: found {revision!r}, but {source} is on the disk", argument="revision")
-        return local
-    if not hub.hub_name(text)[0] and (only_gguf or _means_gguf(text)):
-        raise _not_found(text)
-    where = hub.located(source, revision)
-    if only_gguf and isinstance(where, tuple) and ":" not in where[0]:
-        return f"{where[0]}:{LATEST}", where[1]
-    return where
-
-
-def resolved(where: Path | GgufSource | tuple[str, str]) -> Source:
-    """Asks the hub about a model that :func:`locate` did not find on this machine. Raises as :func:`dcnr.huggingface.hub.find`."""
-    return _on_hub(*where) if isinstance(where, tuple) else where
 
 
 def outside_network(target: str, net: Client | None) -> str | hub.OnHub | GgufSource:
@@ -55,35 +32,21 @@ def outside_network(target: str, net: Client | None) -> str | hub.OnHub | GgufSo
     A GGUF file comes first, then the network, a folder with GGUF files, Ollama and the hub.
     """
     name, revision = hub.hub_name(target)
-    if not (is_published(target) or _means_gguf(target) or _manifests(target)):
+    if not (is_published(target) or means_gguf(target) or manifests_of(target)):
         return target
     if net is not None and not revision and not os.path.isfile(target) and _knows(net, name or target):
         known = exact_release(net, name or target)
         # A name in Ollama may mean another file by now.
-        if known is None or "ollama" not in known.release.origin or not _manifest(target):
+        if known is None or "ollama" not in known.release.origin or not manifest_of(target):
             return name or target
     try:
-        if local := _local(target):
+        if local := local_gguf(target):
             return local
         if not name:
-            raise _not_found(target)
-        return _on_hub(name, revision)
+            raise not_found(target)
+        return hub_source(name, revision)
     except (UnknownName, Unavailable) as error:
         raise type(error)(f"there is no file, model or release {name or target!r}, and {error}") from error
-
-
-def is_published(text: str) -> bool:
-    """Whether a command's argument can mean a GGUF model or a model on the hub, and is no model file."""
-    return _is_gguf_path(text) or (not os.path.isfile(text) and bool(hub.hub_name(text)[0] or _manifest(text)))
-
-
-def _is_gguf_path(text: str) -> bool:
-    """Whether the text is the path of a GGUF file, or of a folder that has some and no model of another format."""
-    path = Path(os.path.expanduser(text))
-    with suppress(OSError):
-        if text and path.is_dir() and model_files(os.listdir(path)):
-            return not any(file_in(path, config).exists() for config in (CONFIG, ADAPTER_CONFIG))
-    return is_gguf_file(path)
 
 
 def exact_release(net: Client, name: str) -> ReleaseInfo | None:
@@ -108,61 +71,7 @@ def release_among(model: GgufImport, releases: Sequence[ReleaseInfo]) -> Release
     return next((known for known in candidates if known.release.chat_template == model.chat_template), None)
 
 
-def _local(text: str) -> GgufSource | None:
-    if _is_gguf_path(text):
-        return on_disk(Path(os.path.expanduser(text)))
-    manifest = _manifest(text)
-    return None if manifest is None else in_ollama(manifest)
-
-
-def _on_hub(name: str, revision: str) -> hub.OnHub | GgufSource:
-    found = hub.find(name, revision)
-    if not found.is_gguf:
-        return found
-    has_tag = name.partition(":")[2].lower() not in ("", LATEST)
-    return on_hub(found, () if has_tag else choice_remarks(found.name, found.variants))
-
-
 def _knows(net: Client, name: str) -> bool:
     if any(name in (session.name, session.network_name) for session in net.sessions()):
         return True
     return any(name == known.name for known in net.networks()) or exact_release(net, name) is not None
-
-
-def _means_gguf(text: str) -> bool:
-    """Whether a text that is neither a path nor ``SESSION@STEP`` has the extension of GGUF, or a tag."""
-    return not os.path.exists(text) and "@" not in text and (is_gguf_name(text) or ":" in os.path.basename(text))
-
-
-def _ollama_folders() -> list[str]:
-    return [own] if (own := os.environ.get("OLLAMA_MODELS", "").strip("\"' ")) else list(_OLLAMA_FOLDERS)
-
-
-def _manifests(name: str) -> dict[str, Path]:
-    """Returns Ollama's manifests of the model ``name``, whatever its tag, by their tags."""
-    if ("/" in name and ":" not in name) or os.path.exists(name):  # OWNER/NAME without a tag means the hub.
-        return {}
-    return ollama_manifests(_model_and_tag(name)[0], (Path(os.path.expanduser(one)) for one in _ollama_folders()))
-
-
-def _manifest(name: str) -> Path | None:
-    return _manifests(name).get(_model_and_tag(name)[1].lower() or LATEST)
-
-
-def _model_and_tag(name: str) -> tuple[str, str]:
-    """Splits a name in Ollama, whose host may have a port. The tag may be ''."""
-    prefix, slash, last = name.rpartition("/")
-    model, _, tag = last.partition(":")
-    return prefix + slash + model, tag
-
-
-def _not_found(text: str) -> UsageError | UnknownName:
-    if is_gguf_name(text) or text.startswith((".", "/", "~")) or Path(text).drive:
-        return UsageError(f"file not found: {text}")
-    if others := sorted(f"{_model_and_tag(text)[0]}:{path.name}" for path in _manifests(text).values()):
-        return UnknownName(f"Ollama has no model {text}, but {', '.join(others)}: give the name with its tag")
-    return UnknownName(
-        f"Ollama has no model {text} that this user can read in {' or '.join(_ollama_folders())}: give the name with its tag as `ollama list` "
-        f"shows it, run `ollama pull {text}`, or set "
-        "the variable OLLAMA_MODELS to the folder of its models. Give any other GGUF model by its file or its repository"
-    )

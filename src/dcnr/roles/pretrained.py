@@ -40,7 +40,7 @@ def pretrained(
     from dcnr.huggingface import hub, read_definition, read_pretrained
     from dcnr.huggingface.adapters import is_adapter, read_adapter
     from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.roles.model_sources import locate, resolved
+    from dcnr.huggingface.sources import locate, resolved
 
     found = resolved(locate(source, revision))
     if isinstance(found, GgufSource):

@@ -15,7 +15,8 @@ from dcnr.huggingface.gguf.importing import imported_template
 from dcnr.huggingface.gguf.modelfile import render_probes, shows_question
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_bytes, read_json, read_template, template_in
-from dcnr.roles.model_sources import is_published, outside_network
+from dcnr.huggingface.sources import is_published
+from dcnr.roles.model_sources import outside_network
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, replace
 from typing import Any, Self
@@ -13,15 +13,14 @@ from typing import Any, Self
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, analysed, expected_context
-from dcnr.data.chat.chat_format import ChatFormat
+from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
-from dcnr.gateway.ports import Listed, Prompt, ServingState
+from dcnr.gateway.ports import Listed, ServingState
 from dcnr.ids import NetworkId
-from dcnr.inference.chat.conversation import template_inputs
-from dcnr.inference.chat.templates import PLAIN_STOPS, ChatTemplates, no_template_warning
-from dcnr.inference.chat.tools import CallFormat, with_template_ids
-from dcnr.inference.outputs import TokenChunk
+from dcnr.inference.chat.templates import no_template_warning
 from dcnr.inference.special_tokens import import_advice
 from dcnr.inference_types import LENGTH, STOP
 from dcnr.model.graph import Definition
@@ -106,22 +105,11 @@ class UncachedGenerator:
 
 
 @dataclass(frozen=True, kw_only=True)
-class TextModel(ChatFormat):
+class TextModel(ChatModel):
     """One version of a language model. Implements :class:`~dcnr.gateway.ports.TextModel`, which describes the members."""
 
-    templates: ChatTemplates
     generator: CachedGenerator | UncachedGenerator
     context: int
-
-    @property
-    def origin(self) -> Mapping[str, str | int]:
-        return {} if self.release is None else self.release.origin
-
-    @property
-    def begin(self) -> int | None:
-        name = self.named.get("bos_token")
-        named = (token for token, content in self.tokenizer.added.items() if content == name)
-        return next(iter((*self.tokenizer.prefix, *named)), self.tokenizer.separator)
 
     @property
     def serving(self) -> ServingState:
@@ -150,17 +138,6 @@ class TextModel(ChatFormat):
         return replace(
             self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
         )
-
-    async def call_format(self) -> CallFormat | None:
-        return await self.templates.call_format(self.chat_template, self.named)
-
-    async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        calls = await self.call_format()
-        escaped = await asyncio.to_thread(self.escaped, {**variables, "messages": with_template_ids(messages, calls)})
-        inputs = template_inputs(self.chat_template, calls, {**self.named, **escaped})
-        text = await self.templates.render(self.chat_template, inputs["messages"], inputs)
-        tokens = await self.tokenizer.tokenize(text, begins=self.adds_prefix)
-        return Prompt(tokens=tokens, stop=() if self.chat_template else PLAIN_STOPS)
 
     def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         return self.generator.stream(prompt, **settings)

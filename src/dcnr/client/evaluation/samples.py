@@ -9,9 +9,9 @@ from dcnr.client.evaluation.answers import without_reasoning
 from dcnr.client.evaluation.results import EvalSample
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Tokenizer
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.errors import UsageError
 from dcnr.inference.chat.output import has_thinking_switch
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
 from dcnr.inference.special_tokens import end_tokens, named_tokens
 from dcnr.inference_types import Sampling

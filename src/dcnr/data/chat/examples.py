@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Any
 
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.chat.marks import MASKED
 from dcnr.data.chat.records import Conversation
@@ -20,7 +21,6 @@ from dcnr.data.chat.targets import Remark, Targets
 from dcnr.errors import InvalidData, UsageError
 from dcnr.inference.chat.conversation import joined_system_messages, template_inputs
 from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch, reasoning_markers
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.chat.tools import reads_tools, shows_calls, with_template_ids
 from dcnr.inference.special_tokens import document_separator
 from dcnr.training.chat import Example

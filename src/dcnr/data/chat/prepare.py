@@ -14,6 +14,7 @@ from functools import partial
 import numpy as np
 from numpy.typing import NDArray
 
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.chat.examples import NO_ANSWER, ChatTokenizer, Tokenized
 from dcnr.data.chat.records import Conversation
@@ -24,7 +25,6 @@ from dcnr.data.text.token_files import StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.detokenizer import decoded
 from dcnr.training.chat import HELD_OUT_MOST, Example, counts, default_held_out, preview
 from dcnr.training.dataset import (

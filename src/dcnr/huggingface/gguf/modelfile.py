@@ -10,8 +10,8 @@ import asyncio
 import re
 from collections.abc import Mapping, Sequence
 
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.errors import UsageError
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.training.release_metadata import ReleaseMetadata
 
 _SYSTEM = "DcnrSystem"

@@ -14,10 +14,10 @@ import transformers
 from jinja2 import TemplateError
 from torch import Tensor
 
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import Unavailable
 from dcnr.huggingface.importing import Folder
-from dcnr.inference.chat.templates import ChatTemplates
 from dcnr.inference.compiler import Backend
 from dcnr.inference.serving_class import backend_for
 from dcnr.inference.special_tokens import named_tokens

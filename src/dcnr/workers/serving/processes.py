@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
-from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.validation import check
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children

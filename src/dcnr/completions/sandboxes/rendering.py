@@ -1,6 +1,6 @@
 """A sandbox process that renders chat templates, because an untrusted template may compute for ever or fill the memory.
 
-``python -m dcnr.inference.chat.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with the arguments of
+``python -m dcnr.completions.sandboxes.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with the arguments of
 :func:`render`, each line of the output one with ``text``, or with ``error``: a sentence about the template or the conversation. The
 system ends the process when it has computed for CPU_S, without a reply.
 

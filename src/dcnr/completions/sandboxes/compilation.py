@@ -1,6 +1,6 @@
 """A sandbox process that compiles a grammar and its JSON schemas, because llguidance can compute for ever, fill the memory or crash.
 
-``python -m dcnr.inference.constraints.compilation MEMORY_BYTES``. Each line of the input is CPU_S and a JSON object with ``grammar``, and
+``python -m dcnr.completions.sandboxes.compilation MEMORY_BYTES``. Each line of the input is CPU_S and a JSON object with ``grammar``, and
 ``schemas`` by their fields in the request. A fork answers it with lines ``[field, path, reason]``: what is refused if it ends before the
 next one. Then follows a line with ``ended`` and its exit code. Windows has no forks, so there the process itself may end instead.
 """

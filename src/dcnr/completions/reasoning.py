@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dcnr.gateway.ports import Prompt, TextModel
+from dcnr.completions.ports import LanguageModel, Prompt
 from dcnr.inference.chat.output import reasoning_markers
 from dcnr.inference.detokenizer import decoded
 
@@ -10,7 +10,7 @@ _PROMPT_END_TOKENS = 32
 """Number of a prompt's last tokens in which a chat template may begin or end reasoning."""
 
 
-def reasoning_after(model: TextModel, prompt: Prompt) -> tuple[str, str] | None:
+def reasoning_after(model: LanguageModel, prompt: Prompt) -> tuple[str, str] | None:
     """The :attr:`~dcnr.inference.chat.output.OutputFormat.reasoning` of the completion of ``prompt``."""
     prompt_end = decoded(model.tokenizer, prompt.tokens[-_PROMPT_END_TOKENS:])
     return None if prompt.continued else reasoning_markers(model.chat_template, prompt_end)

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dcnr.completions.fields import Fields
+from dcnr.completions.ports import LanguageModel, Prompt
+from dcnr.completions.prompts import check_length, fewest_tokens
+from dcnr.completions.tools import read_call, template_tools
 from dcnr.config import Limits
-from dcnr.gateway.errors import check_length, fewest_tokens
-from dcnr.gateway.fields import Fields
-from dcnr.gateway.ports import Prompt, TextModel
-from dcnr.gateway.tools import read_call, template_tools
 from dcnr.inference.chat.conversation import joined_system_messages
 from dcnr.inference.chat.output import REASONING_KEYS, has_thinking_switch
 from dcnr.inference.chat.tools import reads_tools, shows_calls
@@ -34,7 +34,7 @@ class ChatInput:
     variables: Mapping[str, Any]
     prefix: tuple[int, ...]
 
-    async def prompt(self, model: TextModel) -> Prompt:
+    async def prompt(self, model: LanguageModel) -> Prompt:
         prompt, continued = (
             await model.conversation(self.messages, self.variables),
             self.variables["continue_final_message"],
@@ -43,13 +43,15 @@ class ChatInput:
         return replace(prompt, tokens=self.prefix + prompt.tokens, continued=bool(continued), thinking=thinking)
 
 
-async def read_conversation(fields: Fields, model: TextModel, limits: Limits, *, any_length: bool = False) -> Prompt:
+async def read_conversation(
+    fields: Fields, model: LanguageModel, limits: Limits, *, any_length: bool = False
+) -> Prompt:
     """The prompt of a request's ``messages`` as they are."""
     return await (await read_chat_input(fields, model, limits, any_length=any_length)).prompt(model)
 
 
 async def read_chat_input(
-    fields: Fields, model: TextModel, limits: Limits, name: str = "messages", *, any_length: bool = False
+    fields: Fields, model: LanguageModel, limits: Limits, name: str = "messages", *, any_length: bool = False
 ) -> ChatInput:
     """Parses the conversation in a request's field ``name``: ``messages`` or ``input``. ``any_length``: it need not fit into the context.
     Raises :class:`~dcnr.errors.UsageError`."""

@@ -15,8 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr.completions.fields import Fields, parsed_json
 from dcnr.config import Limits
-from dcnr.gateway.fields import Fields, parsed_json
 from dcnr.inference.chat.tools import NAME, template_call, template_tool
 
 _BUILT_IN = ("apply_patch", "computer", "computer_use_preview", "local_shell", "shell", "tool_search")

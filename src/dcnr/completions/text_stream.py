@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 
-from dcnr.gateway.ports import TextModel, Tokenizer
+from dcnr.completions.ports import LanguageModel, Tokenizer
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
 from dcnr.inference.detokenizer import Detokenizer, StopStrings, named_special
 from dcnr.inference_types import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
@@ -153,7 +153,7 @@ class _CompletionText:
         return parsed._replace(content=content)
 
 
-async def complete(model: TextModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
+async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Requests one completion, and detokenizes it while it arrives."""
     if params.max_tokens == 0 and not params.prompt_logprobs:
         yield TextChunk(finish=LENGTH)

@@ -105,7 +105,7 @@ class GrammarSandbox:
         return verdict or unfinished, not timed_out
 
     async def _start(self) -> children.AsyncChild:
-        module, limits = "dcnr.inference.constraints.compilation", self._limits
+        module, limits = "dcnr.completions.sandboxes.compilation", self._limits
         line_bytes = 2 * limits.grammar_bytes + (64 << 10)  # A verdict has keys of its schema.
         return await children.start_async(module, [limits.template_memory_bytes], stderr=STDOUT, limit=line_bytes)
 

@@ -7,16 +7,16 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from dcnr.completions.fields import Fields
+from dcnr.completions.ports import LanguageModel
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
+from dcnr.completions.tools import Tool, details_of, read_choice, read_tools
 from dcnr.config import Limits
 from dcnr.errors import UsageError
-from dcnr.gateway.fields import Fields
-from dcnr.gateway.ports import TextModel
-from dcnr.gateway.tools import Tool, details_of, read_choice, read_tools
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import CALL_FORMATS, PLAIN_CALL, CallFormat, reads_tools
 from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.loosening import loosened, without
-from dcnr.inference.constraints.sandbox import GrammarSandbox
 from dcnr.inference.constraints.schemas import Schema, closed, prepared, refusal
 from dcnr.inference_types import LOGIT_BIAS_MOST
 
@@ -72,7 +72,7 @@ def _arguments_schema(tool: Tool, limits: Limits) -> Schema:
 async def read_structure(
     fields: Fields,
     response_format: Fields,
-    model: TextModel,
+    model: LanguageModel,
     limits: Limits,
     reasoning: tuple[str, str] | None = None,
     thinking: bool = True,
@@ -87,7 +87,7 @@ async def read_structure(
 
 
 def _read_structure(
-    fields: Fields, response_format: Fields, model: TextModel, limits: Limits, native: OutputFormat, thinking: bool
+    fields: Fields, response_format: Fields, model: LanguageModel, limits: Limits, native: OutputFormat, thinking: bool
 ) -> Structure:
     """``native``: the model's own formats of reasoning and of calls."""
     schemas = _read_format(response_format, limits)
@@ -125,7 +125,7 @@ def _read_structure(
 
 
 async def compiled(
-    structure: Structure, field: str, model: TextModel, sandbox: GrammarSandbox, limits: Limits
+    structure: Structure, field: str, model: LanguageModel, sandbox: GrammarSandbox, limits: Limits
 ) -> Structure:
     """Checks a structure's grammar, and leaves out of tools that are not strict what it refuses. Raises the errors of
     :meth:`GrammarSandbox.check`, to which ``field`` is passed."""
@@ -150,7 +150,7 @@ async def compiled(
     return structure
 
 
-def _with_schemas(structure: Structure, model: TextModel, arguments: Mapping[str, Schema]) -> Structure:
+def _with_schemas(structure: Structure, model: LanguageModel, arguments: Mapping[str, Schema]) -> Structure:
     """Returns a structure in which some tools, given by their names, have other schemas."""
     declared = {name: structure.tools[name].parameters for name, schema in arguments.items() if schema == _OBJECT}
     output = structure.output
@@ -160,7 +160,7 @@ def _with_schemas(structure: Structure, model: TextModel, arguments: Mapping[str
 
 
 def _call_format(
-    fields: Fields, model: TextModel, calls: CallFormat | None, content: Schema | None, *, forced: bool
+    fields: Fields, model: LanguageModel, calls: CallFormat | None, content: Schema | None, *, forced: bool
 ) -> CallFormat:
     """The format of the model's calls. Refuses to let a model choose if its calls could not be told from its answers."""
     if forced:
@@ -191,7 +191,7 @@ def _may_resemble_call(schema: Schema) -> bool:
     return not (is_closed and isinstance(listed, dict) and listed.keys().isdisjoint({"arguments", "parameters"}))
 
 
-def read_logit_bias(fields: Fields, model: TextModel, limits: Limits) -> tuple[tuple[int, float], ...]:
+def read_logit_bias(fields: Fields, model: LanguageModel, limits: Limits) -> tuple[tuple[int, float], ...]:
     given, biases = fields.mapping("logit_bias", "an object of token ids and numbers"), fields.fields("logit_bias")
     if len(given) > limits.max_logit_bias:
         raise fields.refused("logit_bias", f"at most {limits.max_logit_bias} tokens are possible, found {len(given)}")
