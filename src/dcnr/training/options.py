@@ -1,6 +1,6 @@
 """Declaration of training options: one dataclass field gives a flag of ``dcnr train`` and a keyword of ``Client.train``.
 
-The fields are in :class:`dcnr.training.recipe.RecipeOptions` and :class:`dcnr.client.train_options.TrainOptions`.
+The fields are in :class:`dcnr.training.recipe.RecipeOptions` and its subclasses, up to :class:`dcnr.client.train_options.TrainOptions`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def added(default: T, *, before: T) -> T:
 
 
 def options_of(kind: type) -> dict[str, Field[Any]]:
-    """Returns the fields of a dataclass that :func:`option` has declared, by name: its own first, then the inherited ones."""
-    inherited = {name for base in kind.__mro__[1:] for name in getattr(base, "__annotations__", ())}
-    ordered = sorted(fields(kind), key=lambda one: one.name in inherited)
+    """Returns the fields of a dataclass that :func:`option` has declared, by name: its own first, then those of each base class."""
+    depths = {name: depth for depth, base in enumerate(kind.__mro__) for name in getattr(base, "__annotations__", ())}
+    ordered = sorted(fields(kind), key=lambda one: depths[one.name])
     return {one.name: one for one in ordered if "help" in one.metadata}
