@@ -18,6 +18,7 @@ from dcnr.membership.invite import Invite
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.platform.durable import read_file, remove, replace_whole
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.runtime.keys import open_key, verify
 from dcnr.runtime.ports import Store
