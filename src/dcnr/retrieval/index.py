@@ -26,8 +26,9 @@ CREATE INDEX IF NOT EXISTS by_document ON passages (document);
 CREATE VIRTUAL TABLE IF NOT EXISTS postings USING fts5 (terms, content='', tokenize=ascii);
 CREATE VIRTUAL TABLE IF NOT EXISTS vocabulary USING fts5vocab (postings, row);"""
 _RARE_MERGES = "INSERT INTO postings (postings, rank) VALUES ('automerge', 16), ('crisismerge', 32)"
-"""With the defaults of FTS5, the time of indexing grows faster than the number of passages."""
+"""Makes FTS5 merge segments less often. With its defaults, the time of indexing grows faster than the number of passages."""
 _NOT_DAMAGE = "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_BUSY"
+"""Prefixes of the SQLite errors after which the file is still intact."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +71,10 @@ class Index:
                 db.executescript("PRAGMA synchronous = NORMAL; PRAGMA secure_delete = OFF; PRAGMA cache_size = -32000")
                 yield db
         except (OSError, sqlite3.Error) as error:
-            damaged = isinstance(error, sqlite3.Error) and not getattr(error, "sqlite_errorname", "").startswith(
-                _NOT_DAMAGE
-            )
-            raise (CorruptObject if damaged else Unavailable)(
-                f"the search index in {self.folder} cannot be used: {error}"
-            ) from error
+            message = f"the search index in {self.folder} cannot be used: {error}"
+            if isinstance(error, OSError) or getattr(error, "sqlite_errorname", "").startswith(_NOT_DAMAGE):
+                raise Unavailable(message) from error
+            raise CorruptObject(message) from error
 
     def documents(self) -> frozenset[str]:
         """Creates the index if it is missing, and returns the ids of its documents."""

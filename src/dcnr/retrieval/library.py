@@ -25,6 +25,11 @@ _PATIENCE_S = 2.0
 _POLL_S = 20.0
 """Time after which a gateway without searches learns of new and removed documents."""
 _BATCH_BYTES = 4 << 20
+"""Size of the documents that are indexed in one transaction."""
+_AFTER_ALL = 2**53
+"""A number above that of every document. A listing that starts there is empty, and only tells the revision."""
+_THREADS = 3
+"""Size of the library's own thread pool. It must not occupy that of asyncio, which every chat request needs."""
 
 
 class Library:
@@ -32,10 +37,13 @@ class Library:
 
     def __init__(self, calls: Calls, folder: Path, network: str = "") -> None:
         self._calls, self._index = calls, Index(folder, network)
-        self._threads = ThreadPoolExecutor(3)  # Those of asyncio are needed by every chat request.
+        self._threads = ThreadPoolExecutor(_THREADS)
         self._approved: frozenset[str] | None = None
         """Ids of the documents that may be returned; ``None`` = neither an orchestrator nor the index has been asked."""
-        self._revision, self._listings, self._listing = "", 0, asyncio.Lock()
+        self._revision = ""
+        self._listings = 0
+        """Number of requests for the list of documents that have begun."""
+        self._listing = asyncio.Lock()
         self._updating: asyncio.Task[None] | None = None
         self._updated_by = 0.0
         """Loop time until which searches wait for the update."""
@@ -98,14 +106,14 @@ class Library:
     async def _list(self) -> None:
         try:
             async with asyncio.timeout(_PATIENCE_S):  # An empty page, because a long list can take longer.
-                listed = await self._calls.expect(m.ListDocuments(revision=self._revision, after=2**53), m.DocumentList)
-            if changed := listed.revision != self._revision:
+                request = m.ListDocuments(revision=self._revision, after=_AFTER_ALL)
+                listed = await self._calls.expect(request, m.DocumentList)
+            changed = listed.revision != self._revision
+            if changed:
                 listed = await list_documents(self._calls)
         except (NotInThisVersion, Refused):  # A gateway that was excluded would never learn of a removal.
-            changed, listed = (
-                True,
-                m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only),
-            )
+            changed = True
+            listed = m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only)
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
         if changed and (approved := frozenset(one.id for one in listed.documents)) != self._approved:
             self._approved, self._complete = approved, False

@@ -1,4 +1,4 @@
-"""Reads a question as weighted terms, without the words that only make it a sentence."""
+"""Reads a question as weighted terms, without stop words."""
 
 from __future__ import annotations
 
@@ -12,20 +12,30 @@ from dcnr.retrieval.terms import UNSPACED, fold, word_terms, words
 
 _CHARACTERS = 300
 """Characters that are read at the beginning and at the end of a long message, where its question usually is."""
+_UNSPACED_WORD_CHARACTERS = 2
+"""Assumed length of a word in a script without spaces."""
+_PRONOUN_FOLLOW_UP_WORDS = 3
+"""A question with a pronoun is a follow-up if it has at most this many content words."""
+_CONTINUATION_FOLLOW_UP_WORDS = 1
+"""A question with a continuation, such as "and", is a follow-up if it has at most this many content words."""
+_BARE_FOLLOW_UP_WORDS = 2
+"""A question of stop words alone, such as "why not?", is a follow-up if it has at most this many."""
 _LISTS = {
     name: listed.split()
     for name, listed in tomllib.loads(fold((files(__package__) / "function_words.toml").read_text("utf-8"))).items()
 }
 _COURTESY, _PRONOUNS, _CONTINUATIONS = (_LISTS.pop(name) for name in ("courtesy", "pronouns", "continuations"))
 _ALWAYS = frozenset((*_COURTESY, *_PRONOUNS, *_CONTINUATIONS, *_LISTS.pop("unspaced")))
+"""Stop words that apply whatever the question's language is."""
 _ATTACHED = re.compile(f"({'|'.join(sorted(filter(UNSPACED.match, _ALWAYS), key=len, reverse=True))})")
+"""Matches the stop words of scripts without spaces."""
 
 
 class Question(NamedTuple):
     terms: dict[str, float]
-    """The terms of one word weigh 1 together."""
+    """The weight of each index term. Those of one word sum to 1."""
     refers_back: bool
-    """Whether it has too few words of its own to stand without the conversation."""
+    """Whether the question is a follow-up, with too few content words to stand without the conversation."""
 
 
 def read_question(text: str) -> Question:
@@ -34,13 +44,19 @@ def read_question(text: str) -> Question:
     language = max(_LISTS.values(), key=lambda listed: len(given.keys() & listed))
     weights: dict[str, float] = defaultdict(float)
     for word in (word for word in given if word not in _ALWAYS and word not in language):
-        count = len(word) / 2 if UNSPACED.match(word) else 1
-        for term in (parts := word_terms(word)):
+        count = len(word) / _UNSPACED_WORD_CHARACTERS if UNSPACED.match(word) else 1
+        parts = word_terms(word)
+        for term in parts:
             weights[term] += count / len(parts)
-    count = round(sum(weights.values()))
+    content_words = round(sum(weights.values()))
     telling = given.keys() - language  # "es" is a pronoun in German, but not in Spanish.
     pronoun, continuation, courtesy = (
         telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
     )
-    refers_back = (pronoun and count <= 3) or (continuation and count <= 1) or (0 < len(given) <= 2 and not weights)
-    return Question(dict(weights), bool(refers_back and (weights or not courtesy)))
+    refers_back = (
+        (pronoun and content_words <= _PRONOUN_FOLLOW_UP_WORDS)
+        or (continuation and content_words <= _CONTINUATION_FOLLOW_UP_WORDS)
+        or (0 < len(given) <= _BARE_FOLLOW_UP_WORDS and not weights)
+    )
+    only_courtesy = courtesy and not weights
+    return Question(dict(weights), bool(refers_back) and not only_courtesy)

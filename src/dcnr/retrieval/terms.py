@@ -26,6 +26,10 @@ _ENDING = re.compile(
     "|(?<=..)[\u093e-\u094c\u0902]+$"
 )
 """Frequent inflections in Latin, Cyrillic, Greek, Arabic, Hebrew and Devanagari letters. The terms of a word's beginning cover others."""
+_STEM_CHARACTERS = 6
+"""Length of the terms that are cut from the beginning and from the end of a stem."""
+_ROOT_CHARACTERS = 4
+"""Length of the shorter term from a word's beginning, which matches inflections that ``_ENDING`` misses."""
 
 
 def fold(text: str) -> str:
@@ -52,8 +56,9 @@ def _stems(word: str) -> tuple[str, ...]:
     if word[0].isdecimal():  # The sorted parts make 2025-03-07 equal to 7.3.2025.
         parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", word)]
         return tuple(dict.fromkeys([*parts, "x".join(sorted(parts))]))
-    stem = _ENDING.sub("", word := _PREFIX.sub("", word), count=1)
-    return tuple(dict.fromkeys([stem[:6], word[:4], stem[-6:]]))
+    word = _PREFIX.sub("", word)
+    stem = _ENDING.sub("", word, count=1)
+    return tuple(dict.fromkeys([stem[:_STEM_CHARACTERS], word[:_ROOT_CHARACTERS], stem[-_STEM_CHARACTERS:]]))
 
 
 def terms(text: str) -> list[str]:

@@ -49,7 +49,7 @@ def main(cpu_s: float, memory_bytes: int) -> None:
             message = str(error)
         except MemoryError:
             message = f"it needs more than {memory_bytes >> 20} MiB of memory"
-        except Exception as error:  # The libraries raise all kinds. The parent shows it.
+        except Exception as error:  # Parsers raise any type for a damaged file. The parent shows the message.
             message = f"it is damaged, or not what its extension says ({str(error)[:100]})"
         sys.stdout.buffer.write(b"%b\n%b\n" % (json.dumps(message).encode(), document))
         sys.stdout.buffer.flush()

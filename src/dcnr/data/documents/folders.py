@@ -14,7 +14,10 @@ from dcnr.platform.durable import read_file, replace_whole
 
 
 class Origins:
-    """The files from which this machine has added a network's documents, which have ``names``. It is a local ``record``, as paths are private."""
+    """Remembers the files from which this machine has added documents to a network.
+
+    ``names`` are those of the network's documents. The paths are kept in the local file ``record``, because they are private.
+    """
 
     def __init__(self, record: Path, names: Collection[str]) -> None:
         self._record, self._names = record, names
@@ -29,7 +32,8 @@ class Origins:
         inside = sorted(one for one in given.rglob("*") if not is_of_program(one.relative_to(given)) and one.is_file())
         for path in inside if given.is_dir() else [given]:
             longer = (_name(path, folder) for folder in given.parents or [given])
-            if not (name := self._known.get(str(path)) or next((one for one in longer if one not in self._taken), "")):
+            name = self._known.get(str(path)) or next((one for one in longer if one not in self._taken), "")
+            if not name:
                 raise InvalidData(f"{path}: another file has its name: rename it")
             self._paths[name], self._known[str(path)] = str(path), name
             self._taken.add(name)

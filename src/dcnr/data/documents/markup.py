@@ -19,6 +19,17 @@ from dcnr.data.tables.encoding import may_be_windows, wide_encoding
 from dcnr.errors import InvalidData
 
 UNPACKED_BYTES = 256 << 20
+"""Size limit of an unpacked DOCX file, against zip bombs."""
+_SNIFFED_BYTES = 4096
+"""Length of a file's beginning from which UTF-16 and UTF-32 are detected."""
+_CHARSET_BYTES = 2048
+"""Length of an HTML file's beginning that is searched for a declared encoding."""
+_CHARACTERS_PER_NUL = 30
+"""A decoded text with more than one NUL in this many characters is binary, or in another encoding."""
+_NON_ASCII_PER_ERROR = 4
+"""A file with more than this many non-ASCII characters per decoding error is damaged UTF-8, and not in an older encoding."""
+_OLE_SIGNATURE = b"\xd0\xcf\x11\xe0"
+"""First bytes of an OLE compound file, the container of DOC files and of encrypted DOCX files."""
 _OTHER_SCRIPTS = "cp1251 koi8_r cp1253 cp1255 cp1256 gb18030 big5 cp932 euc_jp cp949 utf_16_le utf_16_be"
 _HEADINGS = {f"h{level}": level for level in range(1, 7)}
 _BLOCKS = re.compile(r"h[1-6r]|p|div|li|[oud]l|d[td]|tr|table|pre|blockquote|.*caption|section|article|(head|foot)er")
@@ -31,14 +42,17 @@ _WORD_UNSEEN = "pPr", "rPr", "del", "moveFrom", "Fallback"  # Properties, tracke
 
 def _decoded(data: bytes, declared: str = "") -> tuple[str, str]:
     """Returns a file's text, and a note if its encoding is a guess."""
-    for encoding in filter(None, (wide_encoding(data[:4096]), "utf-8", declared)):
+    for encoding in filter(None, (wide_encoding(data[:_SNIFFED_BYTES]), "utf-8", declared)):
         try:
-            if (text := data.decode(encoding)).count("\0") <= len(text) / 30:
-                return text.removeprefix("\ufeff"), ""
+            text = data.decode(encoding)
         except (UnicodeError, LookupError):
             continue
+        if text.count("\0") <= len(text) / _CHARACTERS_PER_NUL:
+            return text.removeprefix("\ufeff"), ""
     lenient = data.decode(errors="replace")
-    if len(lenient) - len(lenient.encode("ascii", "ignore")) > 4 * lenient.count("\ufffd") > 0:
+    non_ascii = len(lenient) - len(lenient.encode("ascii", "ignore"))
+    errors = lenient.count("\ufffd")
+    if errors and non_ascii > _NON_ASCII_PER_ERROR * errors:
         raise InvalidData("it has bytes that are invalid in its encoding: save it as UTF-8 again")
     if may_be_windows([data]):  # Western encodings differ in few letters, so the usual one wins a tie.
         matches = charset_normalizer.from_bytes(data, cp_isolation=["cp1252", "cp1250"])
@@ -63,7 +77,7 @@ def read_markdown(data: bytes) -> Extracted:
 
 
 def read_html(data: bytes) -> Extracted:
-    declared = re.search(rb"""charset=["']?([\w-]+)""", data[:2048], re.IGNORECASE)
+    declared = re.search(rb"""charset=["']?([\w-]+)""", data[:_CHARSET_BYTES], re.IGNORECASE)
     name = declared[1].decode().lower() if declared else ""
     return _of_html(*_decoded(data, {"iso-8859-1": "cp1252", "gb2312": "gb18030"}.get(name, name)))  # As browsers do.
 
@@ -73,25 +87,39 @@ def _of_html(text: str, note: str = "") -> Extracted:
     root = etree.fromstring(f"{text}<p>".encode(), parser)
     unseen, verbatim = set(root.xpath(_UNSEEN)), set(root.xpath("//pre|//pre//*"))
     blocks, line, level = [], "", 0
-    for event, element in (walk := etree.iterwalk(root, events=("start", "end"))):
+    walk = etree.iterwalk(root, events=("start", "end"))
+    for event, element in walk:
         tag, starts = element.tag, event == "start"
         if _BLOCKS.fullmatch(tag) and not (tag == "p" and element.getparent().tag in ("td", "th", "li")):
             blocks.append(Block(line, level))
-            line, level = "", _HEADINGS[tag] * starts if tag in _HEADINGS else level
-            if starts and tag == "li" and (parent := element.getparent()).tag == "ol":
-                first = parent.get("start", "")
-                line = f"{parent.index(element) + (int(first) if first.isdecimal() else 1)}. "
+            line = ""
+            if tag in _HEADINGS:
+                level = _HEADINGS[tag] if starts else 0
+            if starts and tag == "li":
+                line = _item_number(element)
         elif starts and line.strip():
             line += {"br": "\n", "p": " ", "td": " | ", "th": " | "}.get(tag, "")
         if starts and element in unseen:
             walk.skip_subtree()
-        elif piece := element.text if starts else element.tail:
-            line += piece if (element if starts else element.getparent()) in verbatim else re.sub(r"\s", " ", piece)
+            continue
+        piece, container = (element.text, element) if starts else (element.tail, element.getparent())
+        if piece:
+            line += piece if container in verbatim else re.sub(r"\s", " ", piece)
     return Extracted([*blocks, Block(line)], root.findtext("head/title") or "", note)
 
 
+def _item_number(item: Any) -> str:
+    """Returns the prefix of an item of an ordered list, such as "3. "; '' in other lists."""
+    parent = item.getparent()
+    if parent.tag != "ol":
+        return ""
+    start = parent.get("start", "")
+    first = int(start) if start.isdecimal() else 1
+    return f"{first + parent.index(item)}. "
+
+
 def read_docx(data: bytes) -> Extracted:
-    if data.startswith(b"\xd0\xcf\x11\xe0"):
+    if data.startswith(_OLE_SIGNATURE):
         raise InvalidData("it is encrypted, or in Word's old format: save it as DOCX without a password")
     if sum(one.file_size for one in zipfile.ZipFile(io.BytesIO(data)).infolist()) > UNPACKED_BYTES:
         raise InvalidData(f"it unpacks to more than {UNPACKED_BYTES >> 20} MiB")

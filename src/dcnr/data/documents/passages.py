@@ -13,8 +13,16 @@ from dcnr.people.documents import Passage
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
 HEADING_CHARACTERS = 200
+"""Length limit of a heading. A longer one is treated as a paragraph."""
+_LOOKAHEAD_TOKENS = 3 * TOKENS_MOST
+"""Length of the text that is considered when the end of a passage is chosen."""
+_LEAST_SHARE_DIVISOR = 3
+"""Near the end of a section, a passage may shrink to the remaining tokens divided by this."""
 _TOKEN_BYTES = 4
+"""Assumed UTF-8 bytes per token."""
 _COSTLY = re.compile(r"[0-9\u2e80-\U0010ffff]")
+"""Digits and East Asian characters, which take more tokens than their bytes suggest."""
+_COSTLY_EXTRA_BYTES = 2
 _INVISIBLE = re.compile(
     r"\x1b\[[\d;]*m|[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]"
 )
@@ -45,7 +53,7 @@ BREAK = Block("\f")
 
 def tokens(text: str) -> float:
     """Estimates tokens without a tokenizer, as the base model can change: from UTF-8 bytes, with more for digits and East Asian scripts."""
-    return (len(text.encode()) + 2 * len(_COSTLY.findall(text))) / _TOKEN_BYTES
+    return (len(text.encode()) + _COSTLY_EXTRA_BYTES * len(_COSTLY.findall(text))) / _TOKEN_BYTES
 
 
 def clean(text: str) -> str:
@@ -60,12 +68,12 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
     headings: list[Block] = []
     section: list[Block] = []
     above: Block | None = None  # A heading that no text has followed yet.
-    for given in (*blocks, Block("end", 1)):
+    for given in (*blocks, Block("end", level=1)):  # A final heading flushes the last section.
         block = given._replace(text=clean(given.text))
         is_heading = block.level and 0 < len(block.text) <= HEADING_CHARACTERS
         if is_heading or (given == BREAK and section):
             if above and above.level >= block.level:
-                section = [above]  # It would be lost.
+                section = [above]  # A heading without text or subheadings would otherwise be in no passage.
             path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
             for page, text in _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
@@ -87,17 +95,17 @@ def _pieces(section: list[Block]) -> Iterator[tuple[int, str]]:
         starts.append(len(text))
         text += block.text
     while start < len(text):
-        end = start + _length(text[start : start + 3 * TOKENS_MOST * _TOKEN_BYTES])
+        end = start + _length(text[start : start + _LOOKAHEAD_TOKENS * _TOKEN_BYTES])
         yield section[bisect_right(starts, start + 1) - 1].page, text[start:end].strip()
         start = end
 
 
 def _length(text: str) -> int:
     """Returns the length of the first passage of ``text``. The last ones of a section share what is left, so that none is tiny."""
-    left = min(tokens(text), 3 * TOKENS_MOST)
+    left = min(tokens(text), _LOOKAHEAD_TOKENS)
     if left <= TOKENS_MOST:
         return len(text)
-    least = min(TOKENS_LEAST, left / 3)
+    least = min(TOKENS_LEAST, left / _LEAST_SHARE_DIVISOR)
     counts = least, left / math.ceil(left / TOKENS_MOST), min(TOKENS_MOST, left - least)
     low, ideal, high = (bisect_right(range(len(text)), n, key=lambda end: tokens(text[:end])) - 1 for n in counts)
     candidates = ([match.end() for match in re.compile(one).finditer(text, low, high)] for one in _BOUNDARIES)

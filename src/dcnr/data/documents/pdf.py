@@ -19,6 +19,23 @@ from dcnr.data.documents.passages import BREAK, Block, Extracted
 from dcnr.errors import InvalidData
 
 PAGES = 2000
+"""Most pages of a file."""
+_CHARACTERS_PER_VOTE = 20
+"""The body's font size is the median over all lines, each counted once more for this many characters."""
+_HYPHENATED_SHARE = 0.25
+"""A document is hyphenated automatically if more than this share of its broken words also occur without the hyphen."""
+_PAGE_BREAK_SHARE = 0.25
+"""A page ends in a forced break if more than this share of its height is empty below the text."""
+_LEAST_LEADING_EM = 0.9
+"""A distance between baselines up to this is not the line spacing, but comes from columns or superscripts."""
+_PARAGRAPH_GAP = 1.25
+"""Distance between baselines from which a paragraph ends, as a multiple of the line spacing."""
+_CHARACTER_EM = 0.7
+"""Generous estimate of the width of a character."""
+_WORD_SLACK_CHARACTERS = 2
+"""Room that a word needs at the end of a line beyond its own characters."""
+_MARGIN_LINES = 3
+"""Number of lines before and after a line from which its right margin is estimated."""
 _LINE = re.compile(r"\S[^\r\n\ufffe]*(?<=\S)\ufffe?")
 """A line of a page's text. PDFium writes U+FFFE for a hyphen at the end of a line, and no line break."""
 _JOINT = re.compile(r"(?<=\ufffe)\n|(?<=[\u2e80-\ua4cf\uff00-\uff60])\n(?=[\u2e80-\ua4cf\uff00-\uff60])")
@@ -30,7 +47,7 @@ class _Line(NamedTuple):
     size: int
     right: float
     baseline: float
-    """Height above the page's lower edge, in points like the others."""
+    """Height of the baseline above the page's lower edge. Like ``size`` and ``right``, it is in points."""
 
 
 def read_pdf(data: bytes) -> Extracted:
@@ -45,13 +62,10 @@ def read_pdf(data: bytes) -> Extracted:
     pages = [list(_lines(page)) for page in document]
     if not (lines := [line for page in pages for line in page]):
         raise InvalidData("it has no text, like a scan: run text recognition (OCR) on it first")
-    by_size = sorted(size for line in lines for size in [line.size] * (1 + len(line.text) // 20))
+    by_size = sorted(size for line in lines for size in [line.size] * (1 + len(line.text) // _CHARACTERS_PER_VOTE))
     body, sizes = by_size[len(by_size) // 2], set(by_size)
     outline = {one.get_title().strip(): one.level + 1 for one in document.get_toc()}
-    # With automatic hyphenation, many of the words that end a line in a hyphen occur elsewhere without it.
-    whole = "\n".join(line.text for line in lines)
-    words, broken = set(re.findall(r"\w+", whole)), re.findall(r"\b(\w+)\ufffe\n(\w+)", whole)
-    hyphen = "" if sum(head + tail in words for head, tail in broken) > len(broken) / 4 else "-"
+    hyphen = "" if _is_hyphenated(lines) else "-"
     margins = Counter(_margin(line, n) for n, page in enumerate(pages, 1) for line in {*page[:1], *page[-1:]})
     blocks = []
     for number, page in enumerate(pages, 1):
@@ -59,13 +73,27 @@ def read_pdf(data: bytes) -> Extracted:
         page = [one for one in page if one not in running or one.size > body] or page
         for text, size in _paragraphs(page):
             text = _JOINT.sub("", text).replace("\n", " ").replace("\ufffe", hyphen).lstrip("•◦▪ ")
-            depth = 0 if size > body else outline.get(text, 0)
-            level = 1 + sum(other > size for other in sizes) + depth if size > body or depth else 0
+            size_rank = 1 + sum(other > size for other in sizes)
+            if size > body:
+                level = size_rank
+            elif text in outline:
+                level = size_rank + outline[text]
+            else:
+                level = 0
             blocks.append(Block(text, level, number))
-        if not page or min(one.baseline for one in page) > document.get_page_size(number - 1)[1] / 4:
+        if not page or min(one.baseline for one in page) > _PAGE_BREAK_SHARE * document.get_page_size(number - 1)[1]:
             blocks.append(BREAK)
-    note = f"{empty} of its {len(pages)} pages have no text" if (empty := pages.count([])) else ""
+    empty = pages.count([])
+    note = f"{empty} of its {len(pages)} pages have no text" if empty else ""
     return Extracted(blocks, document.get_metadata_value("Title"), note)
+
+
+def _is_hyphenated(lines: list[_Line]) -> bool:
+    """Whether the hyphens at the ends of lines come from automatic hyphenation, and so are not part of their words."""
+    whole = "\n".join(line.text for line in lines)
+    words = set(re.findall(r"\w+", whole))
+    broken = re.findall(r"\b(\w+)\ufffe\n(\w+)", whole)
+    return sum(head + tail in words for head, tail in broken) > _HYPHENATED_SHARE * len(broken)
 
 
 def _margin(line: _Line, page: int) -> str:
@@ -96,12 +124,15 @@ def _baseline(text: pypdfium2.PdfTextPage, index: int) -> float:
 def _paragraphs(lines: list[_Line]) -> Iterator[tuple[str, int]]:
     """Yields text and font size of a page's paragraphs. One ends where the size changes, a gap follows, or the next word would have fit."""
     gaps = [(one.baseline - following.baseline) / (one.size or 1) for one, following in pairwise(lines)]
-    usual, start = min((gap for gap in gaps if gap > 0.9), default=0), 0
+    leading = min((gap for gap in gaps if gap > _LEAST_LEADING_EM), default=0)
+    start = 0
     for index, line in enumerate(lines):
-        if index < len(gaps) and (following := lines[index + 1]).size == line.size:
-            word = len(re.split(r"[\s\u2e80-\uffff]", following.text)[0]) + 2
-            room = max(one.right for one in lines[max(index - 3, 0) : index + 4]) - line.right
-            if gaps[index] < 1.25 * usual and room < 0.7 * word * line.size:
+        if index < len(gaps) and lines[index + 1].size == line.size:
+            next_word = re.split(r"[\s\u2e80-\uffff]", lines[index + 1].text)[0]
+            word_width = _CHARACTER_EM * (len(next_word) + _WORD_SLACK_CHARACTERS) * line.size
+            neighbors = lines[max(index - _MARGIN_LINES, 0) : index + _MARGIN_LINES + 1]
+            room = max(one.right for one in neighbors) - line.right
+            if gaps[index] < _PARAGRAPH_GAP * leading and room < word_width:
                 continue
         yield "\n".join(one.text for one in lines[start : index + 1]), line.size
         start = index + 1

@@ -86,13 +86,16 @@ def _first_invalid(path: Path) -> tuple[int, int] | None:
     """Line and value of the first byte that is not valid UTF-8."""
     line, data = 1, b""
     with decompressed(path.open("rb")) as file:
-        while data := data + (more := file.read(READ_BYTES)):
+        while True:
+            more = file.read(READ_BYTES)
+            data += more
+            if not data:
+                return None
             try:
                 _, used = codecs.utf_8_decode(data, "strict", not more)
             except UnicodeDecodeError as error:
                 return line + data.count(b"\n", 0, error.start), data[error.start]
             line, data = line + data.count(b"\n"), data[used:]
-    return None
 
 
 def may_be_windows(chunks: Iterable[bytes]) -> bool:

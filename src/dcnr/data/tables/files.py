@@ -282,11 +282,11 @@ def _joined(
     notes: dict[str, str] = {}
     if remarks := dict.fromkeys(remark for found in contents for remark in found.notes):
         notes["read as"] = listed(remarks)
-    if new := [
-        f"{name}: {added}" for name, known in labels.items() if (added := _added(known, options.labels.get(name)))
-    ]:
+    new = [f"{name}: {added}" for name, known in labels.items() if (added := _added(known, options.labels.get(name)))]
+    if new:
         notes["new labels"] = "; ".join(new)
-    if similar := [f"{name}: {groups}" for name, known in labels.items() if (groups := alike(known))]:
+    similar = [f"{name}: {groups}" for name, known in labels.items() if (groups := alike(known))]
+    if similar:
         notes["similar labels"] = f"{'; '.join(fewer(similar))} are different classes"
     if text:
         notes["left out"] = listed(left_out(name, value) for name, value in text.items())
