@@ -1,12 +1,24 @@
-"""Detects the Unicode encoding of hand-written files: model files, config files, invites and keys."""
+"""Detects the Unicode encoding of hand-written files (model files, config files, invites and keys), and the byte order mark of any file."""
 
 from __future__ import annotations
 
-MARKS = (
-    # UTF-32 comes first, because its byte order mark begins with that of UTF-16. Without a mark, the first character must be ASCII.
-    *((b"\xff\xfe\x00\x00", "utf-32-le"), (b"\x00\x00\xfe\xff", "utf-32-be")),
-    *((b"\xff\xfe", "utf-16-le"), (b"\xfe\xff", "utf-16-be")),
+import codecs
+
+_MARKS = (
+    # UTF-32 comes first, because its byte order mark begins with that of UTF-16.
+    (codecs.BOM_UTF32_LE, "utf-32-le"),
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
+
+
+def marked_encoding(start: bytes) -> tuple[str, bytes]:
+    """Returns the codec and the byte order mark of a UTF-16 or UTF-32 file that begins with ``start``; otherwise ``("utf-8", b"")``."""
+    for mark, encoding in _MARKS:
+        if start.startswith(mark):
+            return encoding, mark
+    return "utf-8", b""
 
 
 def decoded(data: bytes, errors: str = "strict") -> str:
@@ -15,9 +27,10 @@ def decoded(data: bytes, errors: str = "strict") -> str:
 
 
 def _encoding(data: bytes) -> str:
-    for mark, name in MARKS:
-        if data.startswith(mark):
-            return name
+    encoding, mark = marked_encoding(data)
+    if mark:
+        return encoding
+    # Without a mark, the first character must be ASCII.
     match [byte == 0 for byte in data[:4]]:
         case [False, True, True, True]:
             return "utf-32-le"

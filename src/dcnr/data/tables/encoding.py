@@ -12,14 +12,9 @@ from pathlib import Path
 
 from dcnr.data.compressed import decompressed
 from dcnr.errors import InvalidData
+from dcnr.model.file_encoding import marked_encoding
 
 UTF8, WINDOWS = "utf-8-sig", "cp1252"
-MARKS = (
-    # The mark of UTF-16 is the beginning of that of UTF-32.
-    *((codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32")),
-    *((codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16")),
-)
-"""Byte order marks, each with its codec."""
 READ_BYTES = 1 << 20
 _NOT_WINDOWS = bytes([*range(0x09), *range(0x0E, 0x1A), 0x81, 0x8D, 0x8F, 0x90, 0x9D])
 """Control characters that text does not have, and the bytes to which Windows-1252 assigns no character."""
@@ -32,9 +27,9 @@ _WESTERN_RUN_MOST = 3
 
 def wide_encoding(start: bytes) -> str:
     """The name of the codec for a file that begins with ``start``, if it is in UTF-16 or UTF-32; otherwise ''."""
-    for mark, encoding in MARKS:
-        if start.startswith(mark):
-            return encoding
+    encoding, mark = marked_encoding(start)
+    if mark:
+        return encoding.removesuffix("-le").removesuffix("-be")  # A codec without a byte order consumes the mark.
     # The names of columns are mostly ASCII, which is every second byte of UTF-16.
     if start[1::2].count(0) > len(start) / 4 and not start[::2].count(0):
         return "utf-16-le"

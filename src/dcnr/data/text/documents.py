@@ -16,7 +16,7 @@ from dcnr.data.compressed import DAMAGED, decompressed
 from dcnr.data.text import json_records, parquet_records
 from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
 from dcnr.errors import InvalidData, UsageError
-from dcnr.model.file_encoding import MARKS
+from dcnr.model.file_encoding import marked_encoding
 from dcnr.model.io.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.training.columns import spelled
 
@@ -159,7 +159,7 @@ class Corpus:
         """Yields the decompressed and decoded text of a file, block by block."""
         with _opened(path) as (file, raw):
             data = _read(path, file, READ_BYTES)
-            encoding, mark = next(((name, mark) for mark, name in MARKS if data.startswith(mark)), ("utf-8", b""))
+            encoding, mark = marked_encoding(data)
             if not mark:
                 _refuse_other_kinds(path, data)
             data = data[len(mark) :]
