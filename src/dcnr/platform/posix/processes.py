@@ -25,6 +25,7 @@ WAIT_SLICE_S: float | None = None
 _PR_SET_PDEATHSIG = 1  # Of linux/prctl.h.
 _NICENESS = 10
 """Niceness with which a process or thread gets a tenth of a contended CPU."""
+_MAX_NICENESS = 19
 _QOS_CLASS_UTILITY = 0x11
 """The low-priority QoS class of macOS (sys/qos.h)."""
 
@@ -43,9 +44,10 @@ def on_stop_in(loop: AbstractEventLoop, handler: Callable[[signal.Signals], obje
     numbers = signal.SIGTERM, signal.SIGINT
 
     def stop(number: signal.Signals) -> None:
-        for each in numbers if once else ():
-            loop.remove_signal_handler(each)
-            signal.signal(each, signal.SIG_DFL)
+        if once:
+            for each in numbers:
+                loop.remove_signal_handler(each)
+                signal.signal(each, signal.SIG_DFL)
         handler(number)
 
     for number in numbers:
@@ -173,7 +175,7 @@ def lower_priority() -> None:
 def lower_thread_priority() -> None:
     """Lowers the priority of this thread, and of those that libraries start from it, below that of its process."""
     if sys.platform == "linux":
-        os.setpriority(os.PRIO_PROCESS, 0, min(os.getpriority(os.PRIO_PROCESS, 0) + _NICENESS, 19))
+        os.setpriority(os.PRIO_PROCESS, 0, min(os.getpriority(os.PRIO_PROCESS, 0) + _NICENESS, _MAX_NICENESS))
     elif sys.platform == "darwin":
         ctypes.CDLL(None).pthread_set_qos_class_self_np(_QOS_CLASS_UTILITY, 0)
 

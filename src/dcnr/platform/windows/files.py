@@ -24,14 +24,31 @@ assert sys.platform == "win32"  # mypy skips the rest on other systems.
 _T = TypeVar("_T")
 _PAUSES_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *[0.1] * 9, *[0.5] * 8)
 """Pauses between the attempts to use a file that is held: a reader needs milliseconds, a virus scanner up to seconds."""
-_GENERIC_READ, _GENERIC_WRITE, _FILE_APPEND_DATA = 0x80000000, 0x40000000, 4
+_GENERIC_READ = 0x80000000
+_GENERIC_WRITE = 0x40000000
+_FILE_APPEND_DATA = 4
 _ACCESS = {os.O_RDONLY: _GENERIC_READ, os.O_WRONLY: _GENERIC_WRITE, os.O_RDWR: _GENERIC_READ | _GENERIC_WRITE}
 _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 2, 3, 4
 _CREATION = {os.O_CREAT | os.O_EXCL: _CREATE_NEW, os.O_CREAT | os.O_TRUNC: _CREATE_ALWAYS, os.O_CREAT: _OPEN_ALWAYS}
-_SHARE_READ_WRITE_DELETE, _FILE_FLAG_BACKUP_SEMANTICS, _FILE_PERSISTENT_ACLS = 7, 0x02000000, 8
-_LOCKFILE_FAIL_IMMEDIATELY, _LOCKFILE_EXCLUSIVE_LOCK = 1, 2
-_ERROR_INVALID_FUNCTION, _ERROR_LOCK_VIOLATION, _ERROR_NOT_SUPPORTED = 1, 33, 50
-_PROCESS_TOKEN, _TOKEN_USER, _TOKEN_OWNER, _OWNER_SECURITY_INFORMATION, _EVERYONE = -4, 1, 4, 1, "S-1-1-0"
+_SHARE_READ_WRITE_DELETE = 7
+_FILE_FLAG_BACKUP_SEMANTICS = 0x02000000
+_FILE_PERSISTENT_ACLS = 8
+_LOCKFILE_FAIL_IMMEDIATELY = 1
+_LOCKFILE_EXCLUSIVE_LOCK = 2
+_ERROR_INVALID_FUNCTION = 1
+_ERROR_LOCK_VIOLATION = 33
+_ERROR_NOT_SUPPORTED = 50
+_PROCESS_TOKEN = -4
+_TOKEN_USER = 1
+_TOKEN_OWNER = 4
+_OWNER_SECURITY_INFORMATION = 1
+_SDDL_REVISION_1 = 1
+_EVERYONE = "S-1-1-0"
+_LOCKED_OFFSET = 1 << 62
+_MAX_FOLDER_PATH = MAX_PATH - 12
+"""Length limit of a folder's path, which must leave room for an 8.3 file name."""
+_DEEP_FOLDER_PATH = MAX_PATH - 40
+"""Length of a folder's path above which ``dcnr doctor`` warns."""
 _seeking = threading.Lock()
 
 _kernel32, _advapi32 = functools.partial(function, "kernel32"), functools.partial(function, "advapi32")
@@ -53,14 +70,15 @@ class _SecurityAttributes(ctypes.Structure):
 
 
 def open_descriptor(path: Path | str, flags: int, *, private: bool = False) -> int:
-    """The C library's ``open`` would neither let others delete the file nor create it with an access control list."""
-    access, attributes = _ACCESS[flags & (os.O_WRONLY | os.O_RDWR)], byref(_owner_only()) if private else None
+    """Opens a binary file. The C library's ``open`` would neither let others delete the file nor create it with an access control list."""
+    access = _ACCESS[flags & (os.O_WRONLY | os.O_RDWR)]
+    attributes = byref(_owner_only()) if private else None
     creation = _CREATION.get(flags & (os.O_CREAT | os.O_EXCL | os.O_TRUNC), _OPEN_EXISTING)
     return retrying(lambda name: _open(name, access, attributes, creation, 0, flags & os.O_APPEND), path)
 
 
 def make_private_folder(folder: Path) -> None:
-    """``mkdir`` with a mode would admit the owner. In an elevated terminal, that is the group of administrators, and not the user."""
+    """Creates a folder for this user alone. ``mkdir`` with a mode would admit the owner: in an elevated terminal, all administrators."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(FileExistsError):
         _create_folder(str(long_path(folder)), byref(_owner_only(inherited=True)))
@@ -73,7 +91,10 @@ def read_at(descriptor: int, size_bytes: int, offset: int) -> bytes:
 
 
 def retrying(operation: Callable[..., _T], *paths: Path | str) -> _T:
-    """Windows reports a held file, one that is being deleted, a folder in place of a file and missing rights all as ``PermissionError``."""
+    """Calls ``operation(*paths)``, and repeats it for some seconds while another program may hold one of the files.
+
+    Windows reports a held file, one that is being deleted, a folder in place of a file and missing rights all as ``PermissionError``.
+    """
     names = [str(long_path(Path(path), 0)) for path in paths]
     for pause_s in _PAUSES_S:
         try:
@@ -86,19 +107,20 @@ def retrying(operation: Callable[..., _T], *paths: Path | str) -> _T:
 
 
 def lock(descriptor: int, *, wait: bool) -> bool:
-    """Nobody else can read a locked byte, so one far behind the content stands for the file."""
+    """Takes an exclusive lock. Nobody else can read a locked byte, so one far behind the content stands for the file."""
     flags = _LOCKFILE_EXCLUSIVE_LOCK | (0 if wait else _LOCKFILE_FAIL_IMMEDIATELY)
-    overlapped = (ctypes.c_uint64 * 4)(0, 0, 1 << 62, 0)  # Its third field is the offset.
+    overlapped = (ctypes.c_uint64 * 4)(0, 0, _LOCKED_OFFSET, 0)  # Its third field is the offset.
     return _supported(_lock_file, descriptor, flags, 0, 1, 0, overlapped)
 
 
 def sync_file(descriptor: int) -> bool:
-    """``os.fsync`` would not tell a full disk from other failures."""
+    """Makes the content of a file durable. ``os.fsync`` would not tell a full disk from other failures."""
     return _supported(_flush, descriptor)
 
 
 def sync_folder(folder: Path) -> bool:
-    """A flush needs the right to write or to append. The latter means to add a subfolder, which users may do even in ``C:\\``."""
+    """Makes the entries of a folder durable. Returns whether its file system supports that."""
+    # A flush needs the right to write or to append. The latter means to add a subfolder, which users may do even in a drive's root.
     try:
         return _with_folder(_flush, folder, _FILE_APPEND_DATA)
     except PermissionError:  # Some network file systems refuse it in this way too.
@@ -106,15 +128,18 @@ def sync_folder(folder: Path) -> bool:
 
 
 def long_path(path: Path, room: int = 260) -> Path:
-    """The prefix lifts the limit without the registry's switch, and makes ``NUL`` an ordinary name. Folders have 12 characters less."""
+    """Returns ``path``, with the extended-length prefix if ``room`` more characters would exceed ``MAX_PATH``.
+
+    The prefix works without the registry's switch for long paths, and makes ``NUL`` an ordinary name.
+    """
     absolute = os.path.abspath(path)
-    if absolute.startswith(("\\\\?\\", "\\\\.\\")) or len(absolute) + room < MAX_PATH - 12:
+    if absolute.startswith(("\\\\?\\", "\\\\.\\")) or len(absolute) + room < _MAX_FOLDER_PATH:
         return path
     return Path(f"\\\\?\\UNC{absolute[1:]}" if absolute.startswith("\\\\") else f"\\\\?\\{absolute}")
 
 
 def is_own(path: Path) -> bool:
-    """The files of an elevated process belong to a group, and those on FAT to everyone."""
+    """Whether a file is this user's. The files of an elevated process belong to a group, and those on FAT to everyone."""
     descriptor, sid = ctypes.create_string_buffer(256), LPVOID()
     _file_security(str(long_path(path)), _OWNER_SECURITY_INFORMATION, descriptor, len(descriptor), byref(DWORD()))
     _owner(descriptor, byref(sid), byref(BOOL()))
@@ -122,7 +147,7 @@ def is_own(path: Path) -> bool:
 
 
 def use_utf8_streams() -> None:
-    """A console takes Unicode anyway, but pipes and files would get the code page and CRLF."""
+    """Makes redirected standard streams UTF-8. A console takes Unicode anyway, but pipes and files would get the code page and CRLF."""
     for stream in (sys.stdin, sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
             encoding, newline = ("utf-8-sig", None) if stream is sys.stdin else ("utf-8", "\n")
@@ -136,7 +161,7 @@ def limitations(folder: Path) -> list[str]:
         "has no access rights: all users of this machine can read its keys": not features.value & _FILE_PERSISTENT_ACLS,
         "has no journal: a power failure can damage complete files": "FAT" in name.value,
         "holds no file of 4 GB or more": name.value.startswith("FAT"),
-        "may refuse some files so deep in it: choose a shorter path": len(os.path.abspath(folder)) > MAX_PATH - 40,
+        "may refuse some files so deep in it: choose a shorter path": len(os.path.abspath(folder)) > _DEEP_FOLDER_PATH,
     }
     return [f"the file system of {folder} ({name.value}) {what}" for what, applies in lacks.items() if applies]
 
@@ -175,7 +200,8 @@ def _owner_only(*, inherited: bool = False) -> _SecurityAttributes:
     """Returns the attributes of a new file to which only this user has access: a protected list, which inherits nothing from its folder.
     ``inherited``: it is a folder, whose content gets the same list."""
     descriptor = LPVOID()
-    _parse_sddl(f"D:P(A;{'OICI' * inherited};FA;;;{_own_sid(_TOKEN_USER)})", 1, byref(descriptor), None)
+    inheritance = "OICI" if inherited else ""
+    _parse_sddl(f"D:P(A;{inheritance};FA;;;{_own_sid(_TOKEN_USER)})", _SDDL_REVISION_1, byref(descriptor), None)
     return _SecurityAttributes(ctypes.sizeof(_SecurityAttributes), descriptor, False)
 
 

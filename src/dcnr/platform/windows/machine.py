@@ -22,7 +22,7 @@ PORT_DENIED = "Windows has reserved this port, or another program has it exclusi
 
 
 def state_folder(environment: Mapping[str, str]) -> Path:
-    """``XDG_STATE_HOME`` applies here too, if it is set."""
+    """Returns the user's folder for DCNR's state: in ``XDG_STATE_HOME`` if that is set, otherwise in ``LOCALAPPDATA``."""
     if chosen := environment.get("XDG_STATE_HOME"):
         return Path(chosen) / "dcnr"
     return Path(environment.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local") / "dcnr" / "state"
@@ -36,7 +36,8 @@ def limitations() -> list[str]:
     ]
     if (version := sys.getwindowsversion()).major < 10:
         found.append(f"DCNR needs Windows 10 or 11, found version {version.major}.{version.minor}")
-    if networks := _blocked_networks(program := Path(sys.base_prefix, "python.exe")):
+    program = Path(sys.base_prefix, "python.exe")
+    if networks := _blocked_networks(program):
         found.append(
             f"in {' and '.join(sorted(networks))} networks, the firewall blocks incoming connections to {program}. A PNode then "
             "works through a relay; docs/guides/windows.md says how to allow them"
@@ -57,11 +58,14 @@ def _blocked_networks(program: Path) -> set[str]:
 
 
 def allow_rebinding(listener: socket.socket) -> None:
-    """Windows does so by default. There, ``SO_REUSEADDR`` would share a port in use, and ``SO_EXCLUSIVEADDRUSE`` prevent the rebinding."""
+    """Does nothing: by default, Windows lets a socket bind a port whose connections have ended recently.
+
+    ``SO_REUSEADDR`` would share a port that is in use, and ``SO_EXCLUSIVEADDRUSE`` would prevent the rebinding.
+    """
 
 
 def keep_accepting(loop: AbstractEventLoop) -> None:
-    """The Proactor loop closes a listener after any failed ``AcceptEx`` (CPython's gh-93821), so that call is repeated."""
+    """Repeats an ``AcceptEx`` that a client has reset. The Proactor loop would close the listener instead (CPython's gh-93821)."""
     proactor = loop._proactor  # type: ignore[attr-defined]
 
     async def accept(listener: socket.socket) -> object:
@@ -93,5 +97,5 @@ def peak_bytes(pid: int) -> int:
 
 @contextmanager
 def key_presses() -> Iterator[Callable[[], bytes] | None]:
-    """The keys are not read: ``msvcrt.getch`` would swallow Ctrl-C."""
+    """Yields ``None``: key presses are not read, because ``msvcrt.getch`` would swallow Ctrl-C."""
     yield None

@@ -29,6 +29,10 @@ KILL, TERMINATE = 9, int(signal.SIGTERM)
 WAIT_SLICE_S: float | None = 0.2
 _SUCCESSOR_BYTES = 1 << 20
 """Size of the shared memory in which a program names its successor: enough for Windows' longest command line and a large environment."""
+_PID_BYTES = 4
+"""Size of the child's process id at the end of the memory that it shares with a waiting parent."""
+_SIGNAL_EXIT_BASE = 128
+"""As in a POSIX shell, the exit code after a signal is this plus the signal's number."""
 _THIS_THREAD, _THREAD_PRIORITY_LOWEST = -2, -2
 
 
@@ -41,9 +45,9 @@ def on_stop(handler: Callable[[int], object], *, interrupt: bool = True) -> None
 def on_stop_in(loop: AbstractEventLoop, handler: Callable[[signal.Signals], object], *, once: bool = False) -> None:
     def stop(number: int) -> None:
         if loop.is_closed():
-            raise SystemExit(128 + number)
+            raise SystemExit(_SIGNAL_EXIT_BASE + number)
         if once:  # Not SIG_DFL, which CPython's own handler may overwrite when it returns.
-            on_stop(lambda number: os._exit(128 + number))
+            on_stop(lambda number: os._exit(_SIGNAL_EXIT_BASE + number))
         loop.call_soon_threadsafe(handler, signal.Signals(number))
 
     on_stop(stop)
@@ -56,7 +60,7 @@ def ignore_interrupt() -> None:
 
 
 def request_stop(pid: int) -> None:
-    """Kills a process that does not listen yet, as SIGTERM would."""
+    """Asks a process to hand over its work and exit. Kills one that does not listen yet, as SIGTERM would."""
     import psutil
 
     try:
@@ -73,13 +77,13 @@ def request_stop(pid: int) -> None:
 
 
 def kill_group(pid: int) -> None:
-    """The descendants end with the process's job."""
+    """Kills a process. Its descendants end with its Job Object."""
     with suppress(OSError):
         os.kill(pid, KILL)
 
 
 def exit_reason(code: int) -> str:
-    """The codes of crashes are known in hexadecimal."""
+    """Formats an exit code for a message. That of a crash is an NTSTATUS, which is documented in hexadecimal."""
     return f"0x{code:08X}" if code >> 16 else str(code)
 
 
@@ -119,7 +123,10 @@ def bind_to_parent(pid: int) -> None:
 
 
 def take_stdin() -> int:
-    """A library that initializes its own C runtime examines stdin, and would wait for a pending read. So stdin becomes the null device."""
+    """Returns a new descriptor of stdin, and makes stdin itself the null device.
+
+    A library that initializes its own C runtime examines stdin, and would wait for a pending read.
+    """
     own = os.dup(0)
     with open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
@@ -127,7 +134,7 @@ def take_stdin() -> int:
 
 
 def resume_when_orphaned() -> None:
-    """The parent's job also kills a suspended process."""
+    """Does nothing: the parent's Job Object also kills a suspended process."""
 
 
 def resume_at_exit(pid: int) -> list[int]:
@@ -135,7 +142,7 @@ def resume_at_exit(pid: int) -> list[int]:
 
 
 def is_broken_pipe(error: OSError) -> bool:
-    """The C library reports a write to a closed pipe as an invalid argument."""
+    """Whether a write has failed because its pipe is closed, which the C library reports as an invalid argument."""
     return isinstance(error, BrokenPipeError) or (
         error.errno == errno.EINVAL and not (error.filename or error.winerror)
     )
@@ -168,7 +175,7 @@ def allow_replacing() -> None:
 
 
 def replace(command: Sequence[str], environment: Mapping[str, str] | None = None) -> NoReturn:
-    """A process with a waiting parent exits, and that parent starts the command. Any other one becomes such a parent."""
+    """Emulates ``exec``. A process with a waiting parent exits, and that parent starts the command. Any other one becomes such a parent."""
     successor = [list(command), dict(os.environ if environment is None else environment)]
     if _waits(os.getppid()):
         _successor_of(os.getppid()).write(json.dumps(successor).encode() + b"\n")
@@ -185,7 +192,7 @@ def replace(command: Sequence[str], environment: Mapping[str, str] | None = None
     while True:
         memory[:5] = b"null\n"
         child = _start(*successor)
-        memory[-4:] = child.pid.to_bytes(4)
+        memory[-_PID_BYTES:] = child.pid.to_bytes(_PID_BYTES)
         on_stop(pass_on, interrupt=False)
         while child.poll() is None:
             with suppress(subprocess.TimeoutExpired):
@@ -206,11 +213,11 @@ def _start(command: Any, environment: Any) -> subprocess.Popen[bytes]:
 
 def program_pid(pid: int) -> int:
     with _successor_of(pid) as memory:
-        return int.from_bytes(memory[-4:]) or pid
+        return int.from_bytes(memory[-_PID_BYTES:]) or pid
 
 
 def lower_priority() -> None:
-    """Windows schedules strictly by priority, so a process of this class only gets what other programs leave."""
+    """Lowers the priority class of this process. Windows schedules strictly by priority, so it only gets what other programs leave."""
     import psutil
 
     psutil.Process().nice(psutil.BELOW_NORMAL_PRIORITY_CLASS)
@@ -221,4 +228,4 @@ def lower_thread_priority() -> None:
 
 
 def pass_on_priority(pid: int) -> None:
-    """Children inherit a low priority class."""
+    """Does nothing: children inherit a low priority class."""

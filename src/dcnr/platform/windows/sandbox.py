@@ -38,8 +38,11 @@ def limit_memory(size_bytes: int) -> None:
 
 @contextmanager
 def cpu_time_limit(cpu_s: float, *, system_time: bool) -> Iterator[None]:
-    """A thread reads the CPU time, always with the kernel's. One long call, such as a huge power, may keep the GIL from that thread: then
-    a timer of the system, which the thread otherwise renews, calls ``ExitProcess``. A job's time limit is only checked now and then."""
+    """Ends this process when the block has used ``cpu_s`` of CPU time, which always includes the kernel's.
+
+    A thread reads the CPU time, because a job's time limit is only checked now and then. One long call, such as a huge power, may keep
+    the GIL from that thread: then a timer of the system, which the thread otherwise renews, calls ``ExitProcess``.
+    """
     end_s, done = time.process_time() + cpu_s, threading.Event()
 
     def arm(left_s: float) -> HANDLE:
@@ -69,7 +72,8 @@ def timed_out(code: int | None) -> bool:
 
 
 def run_isolated(work: Callable[[], None], stack_bytes: int) -> int:
-    """Without ``fork``, the work runs in this process, and may end it. ``threading`` cannot make a stack smaller than the default."""
+    """Runs ``work`` on a stack of ``stack_bytes``. Windows has no ``fork``, so it runs in this process, and may end it."""
+    # A native thread, because `threading` cannot make a stack smaller than the default.
     body = ctypes.WINFUNCTYPE(None, LPVOID)(lambda _: work())
     thread = _create_thread(None, stack_bytes, body, None, _STACK_SIZE_IS_RESERVATION, None)
     _winapi.WaitForSingleObject(thread, _winapi.INFINITE)

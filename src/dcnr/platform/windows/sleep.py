@@ -17,5 +17,5 @@ class SleepInhibitor:
         self.problem = ""
 
     def turn(self, on: bool) -> None:
-        accepted = self._set_state(_CONTINUOUS | _SYSTEM_REQUIRED * on)
+        accepted = self._set_state((_CONTINUOUS | _SYSTEM_REQUIRED) if on else _CONTINUOUS)
         self.problem = "Windows has refused to stay awake" if on and not accepted else ""
