@@ -136,8 +136,14 @@ def bench(
         "pnodes": (["scale"], pnodes),
     }
     chosen = {option: value for option, (_, value) in options.items() if value is not None}
+    variants = {name}
+    if lora:
+        variants.add(f"{name} --lora")
+    if gguf:
+        variants.add(f"{name} --gguf")
     for option in chosen:
-        if {name, name + " --lora" * lora, name + " --gguf" * bool(gguf)}.isdisjoint(takers := options[option][0]):
+        takers, _ = options[option]
+        if variants.isdisjoint(takers):
             raise UsageError(
                 f"--{option.replace('_', '-')} applies to the benchmark {' or '.join(takers)}, not to {name}"
             )
@@ -149,7 +155,13 @@ def bench(
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
-    benchmark = importlib.import_module(WITH_LORA[name] if lora else WITH_GGUF[name] if gguf else BENCHMARKS[name][0])
+    if lora:
+        module = WITH_LORA[name]
+    elif gguf:
+        module = WITH_GGUF[name]
+    else:
+        module, _ = BENCHMARKS[name]
+    benchmark = importlib.import_module(module)
     for figure in benchmark.measure(rounds, **chosen):
         print_json({"bench": name} | figure)
 

@@ -32,6 +32,15 @@ from dcnr.roles.client import connect, connect_async
 QUESTIONS = 50
 PAGES = 10_000
 VOCABULARY = 200_000
+_FEW_DOCUMENTS = 3
+"""Size of the smallest index in which false positives are counted."""
+_DOCUMENT_PAGES = 50
+_PAGE_PASSAGES = 3
+_PASSAGE_WORDS = 167
+_QUESTION_WORDS = 8
+_SEARCHES = 200
+_TICK_S = 0.01
+"""Period of the timer whose delay shows how long indexing stalls the event loop."""
 
 
 def _document(number: int, passages: Iterable[Passage]) -> DocumentText:
@@ -46,14 +55,16 @@ def _xquad(file: Path) -> tuple[list[DocumentText], list[tuple[str, Any]]]:
 
 
 def _search(file: Path, index: Index) -> Iterator[Figure]:
-    """The questions about the second half of the articles are unrelated while only the first half is indexed."""
-    (documents, questions), found = _xquad(file), {}
-    for count in min(3, half := len(documents) // 2), half, len(documents):
+    """Yields the recall of search, and its false positives: passages for questions whose paragraphs are not indexed yet."""
+    documents, questions = _xquad(file)
+    half = len(documents) // 2
+    found = {}
+    for count in min(_FEW_DOCUMENTS, half), half, len(documents):
         index.documents()
         index.add((one.name, one.to_bytes()) for one in documents[:count])
         names = index.documents()
         with index.connect() as db:
-            found[count] = [(name, rank(db, [one["question"]], names, 3)) for name, one in questions]
+            found[count] = [(name, rank(db, [one["question"]], names, limit=3)) for name, one in questions]
     *partial, (_, results) = found.items()
     right = mean(name in (one.name for one in sources) for name, sources in results)
     yield short_figure(f"{file.stem}: paragraph among the first three", right, "share", None, at_least=0.95)
@@ -99,11 +110,11 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
         indexing = asyncio.create_task(library.refresh(wait=True))
         while not indexing.done():
             before = time.monotonic()
-            await asyncio.sleep(0.01)
-            stall_s = max(stall_s, time.monotonic() - before - 0.01)
+            await asyncio.sleep(_TICK_S)
+            stall_s = max(stall_s, time.monotonic() - before - _TICK_S)
         values = {"indexing s": time.monotonic() - begun, "indexing CPU s": time.process_time() - cpu}
         values |= {"longest stall ms": stall_s * 1000, "memory MB": peak_bytes() / 1e6}
-        for _, question in zip(range(200), _zipf(8, 0), strict=False):
+        for _, question in zip(range(_SEARCHES), _zipf(_QUESTION_WORDS, seed=0), strict=False):
             begun, cpu = time.monotonic(), time.process_time()
             await library.search(question)
             searches.append(((time.monotonic() - begun) * 1000, (time.process_time() - cpu) * 1000))
@@ -117,12 +128,13 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
 
 def _scale(bed: Testbed) -> Iterator[Figure]:
     """Adds documents of 50 pages, each of 500 words in three passages, to a real orchestrator, and indexes all of them anew at each size."""
-    network, texts, seconds = bed.network(0), _zipf(167, 1), []
+    network, texts, seconds = bed.network(0), _zipf(_PASSAGE_WORDS, seed=1), []
     client = bed.client(network)
     goals = {"indexing s": 120, "memory MB": 500, "file MB": 500, "median search ms": 50, "p95 search ms": 50}
     for first, size in (0, PAGES), (PAGES, 10 * PAGES):
-        for number in range(first, size, 50):
-            client.add_document(_document(number, (Passage(title="", text=next(texts)) for _ in range(150))))
+        for number in range(first, size, _DOCUMENT_PAGES):
+            passages = (Passage(title="", text=next(texts)) for _ in range(_DOCUMENT_PAGES * _PAGE_PASSAGES))
+            client.add_document(_document(number, passages))
         (values,) = call(indexed, network.address, bed.folder / str(size))
         seconds.append(values["indexing s"])
         for key, value in values.items():
@@ -139,8 +151,9 @@ def measure(rounds: int, folder: Path = Path(), model: str = "", only: str = "")
     if only != "scale" and not (folder / "xquad.en.json").is_file():
         raise UsageError("give a FOLDER with xquad.en.json and further files of github.com/google-deepmind/xquad")
     with Testbed() as bed:
-        for file in sorted(folder.glob("xquad.*.json")) if only in ("", "search") else ():
-            yield from _search(file, Index(bed.folder / file.stem, ""))
+        if only in ("", "search"):
+            for file in sorted(folder.glob("xquad.*.json")):
+                yield from _search(file, Index(bed.folder / file.stem, ""))
         if model and only in ("", "answers"):
             yield from _answers(folder / "xquad.en.json", model)
         if only in ("", "scale"):

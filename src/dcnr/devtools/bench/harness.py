@@ -35,6 +35,7 @@ Sample = TypeVar("Sample")
 Figure = dict[str, Any]
 """One JSON line of a benchmark. The command adds the key ``bench``."""
 _READY_POLLS = 300
+_READY_POLL_S = 0.1
 _GOALS = {"at_least": operator.ge, "at_most": operator.le, "above": operator.gt, "below": operator.lt}
 
 
@@ -133,7 +134,7 @@ def reopened(home: Path, *arguments: Any, **options: Any) -> Iterator[tuple[Loca
             with suppress(Unavailable):
                 net.sessions()
                 break
-            threading.Event().wait(0.1)
+            threading.Event().wait(_READY_POLL_S)
         yield local, net
 
 

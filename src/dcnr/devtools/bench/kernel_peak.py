@@ -1,4 +1,4 @@
-"""Measures the peak rate of the native kernels' integer multiplications: their inner loop alone, on data in the CPU's first cache."""
+"""Measures the peak rate of the native kernels' integer multiplications: their inner loop alone, on data in the CPU's L1 cache."""
 
 from __future__ import annotations
 
@@ -13,8 +13,13 @@ from dcnr.kernels.program import Program
 from dcnr.kernels.target import NATIVE, find_target
 from dcnr.model.weight_formats import PANEL
 
-_LENGTH, _LINES, _ROWS, _ROUNDS = 256, 24, 20_000, 60
-"""A row of work multiplies so many lines, a multiple of every target's tile, by a panel of this length."""
+_LENGTH = 256
+"""Length of each dot product."""
+_LINES = 24
+"""Number of input vectors that one unit of work multiplies by the panel: a multiple of every target's tile height."""
+_ROWS = 20_000
+"""Units of work in a round."""
+_ROUNDS = 60
 
 
 @kernel(

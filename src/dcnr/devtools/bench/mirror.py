@@ -116,7 +116,7 @@ def _mean(name: str, threads: int, values: list[float], against: str) -> Figure:
 
 def measure(rounds: int) -> Iterator[Figure]:
     for threads in THREADS:
-        numbers = progress(rounds, f"round {{}} with {threads} thread{'s' * (threads != 1)}")
+        numbers = progress(rounds, f"round {{}} with {threads} thread{'s' if threads != 1 else ''}")
         samples = [_round(threads, mirror_first=number % 2 == 0) for number in numbers]
         speeds = [each["without_s"] / each["with_s"] for each in samples]
         line = _mean("training_speed", threads, speeds, "a network without a mirror")

@@ -143,7 +143,7 @@ class Sums:
         """Yields the distance of each recorded sum and, with ``scaled``, that of one sum per step whose gradients are too large."""
         self._run(self._open)
         for step, recorded_step in enumerate(json.loads(self._file.read_bytes()), 1):
-            lie = [(step % len(SUMS), SCALINGS[step % len(SCALINGS)])] * (scaled and step > 1)
+            lie = [(step % len(SUMS), SCALINGS[step % len(SCALINGS)])] if scaled and step > 1 else []
             for index, scaling in [*((index, 0.0) for index in range(len(SUMS))), *lie]:
                 claimed = recorded_step["sums"][index]
                 own, losses = self._sum(step, SUMS[index], scaling)

@@ -132,7 +132,8 @@ def peak_bytes(pid: int = 0) -> int:
 def tree_peak_bytes(pid: int) -> int:
     """Return the sum of the peak memory of a process and its descendants. A file that several of them map counts once. Only on Linux."""
     total, mapped = 0, defaultdict(list)
-    for process in (parent := psutil.Process(pid), *parent.children(recursive=True)):
+    parent = psutil.Process(pid)
+    for process in (parent, *parent.children(recursive=True)):
         total += peak_bytes(process.pid)
         for part in process.memory_maps():
             mapped[part.path].append(part.rss - part.anonymous)

@@ -123,7 +123,7 @@ def _compare(
         )
         return [round(speed, 1) for speed in step_speeds(run, steps[0])]
 
-    tokens_per_s = alternate(rounds, clients, train, lambda count: f"{count} PNode{'s' * (count > 1)}")
+    tokens_per_s = alternate(rounds, clients, train, lambda count: f"{count} PNode{'s' if count > 1 else ''}")
     value = median(tokens_per_s[2]) / median(tokens_per_s[1])
     against = f"one PNode: steps of {ROWS * microbatches} rows of {model['context']} tokens in {microbatches} microbatches, {GRADIENT_BITS} bits"
     raw = {f"pnodes_{count}": samples for count, samples in tokens_per_s.items()}

@@ -37,10 +37,10 @@ LENGTHS, EPOCHS = (320,) * 300, 3
 """The tokens of each example, and the passes over them."""
 LAPTOPS, CORES, MEMORY_BYTES = 10, 4, 6 << 30
 CORE_GFLOPS = 90.0
-"""What a core announces of the machine on which the speed of the int8 kernels was measured."""
+"""Announced speed per core of the machine on which the int8 kernels were measured."""
 MINUTES_GOAL, PLAN_GOAL = 75.0, 0.2
 SPEEDUP_GOALS = {None: 2.0, 32: 4.0}
-"""For each ``--batch-size``, how many times as fast as one laptop all are to be."""
+"""Goal for the speedup of all laptops over one, by ``--batch-size``."""
 
 
 def measure(definition: Definition, laptops: int) -> Iterator[Figure]:

@@ -89,7 +89,9 @@ def _figures(chosen: ScaleSetting, steps: int, rounds: int, goal: float | None) 
     count, tokens, every = len(chosen.gflops), chosen.recipe.batch_size * CONTEXT, chosen.trusted_every
     results = scenario.simulate(chosen, steps, rounds)
     value, against = scenario.tokens_per_s(results), scenario.described(chosen)
-    name = f"lora_{count}_{tokens}" + "_audited" * bool(every)
+    name = f"lora_{count}_{tokens}"
+    if every:
+        name += "_audited"
     figure = scenario.speed_figure(name, chosen, results, steps, against)
     yield figure | ({} if goal is None else {"goal": goal, "holds": value >= goal})
     if not every and not chosen.base_cached and chosen.recipe.batch_size == max(BATCHES):

@@ -78,7 +78,7 @@ def fleet_figures(
 ) -> Iterator[Figure]:
     """Yield the speed of a setting on the machines of :mod:`dcnr.devtools.sim.fleet`: exact and mixed, without audits and, in one
     round, with them. ``goals``: those of the exact session, in that order. A mixed session has its base in float32."""
-    for trusted_every in (0, TRUSTED_EVERY):
+    for trusted_every, exact_goal in zip((0, TRUSTED_EVERY), goals or (0.0, 0.0), strict=True):
         for exact in ("best", MIXED):
             lora = setting.recipe.lora
             recipe = replace(
@@ -87,9 +87,11 @@ def fleet_figures(
             chosen = replace(setting, recipe=recipe, mixed_fleet=True, trusted_every=trusted_every)
             results = simulate(chosen, steps, 1 if trusted_every else rounds)
             against = f"{described(chosen)}: 70 % x86 of four types, 20 % ARM, 10 % GPUs"
-            label = f"{name}_{'mixed' if recipe.mixed else 'exact'}" + "_audited" * bool(trusted_every)
+            label = f"{name}_{'mixed' if recipe.mixed else 'exact'}"
+            if trusted_every:
+                label += "_audited"
             figure = speed_figure(label, chosen, results, steps, against)
-            goal = goals[bool(trusted_every)] if goals and not recipe.mixed else 0.0
+            goal = 0.0 if recipe.mixed else exact_goal
             if recipe.mixed and not trusted_every:
                 goal = round(PLAN_SHARE * figure["planned"], 1)
             yield figure | ({"goal": goal, "holds": figure["value"] >= goal} if goal else {})

@@ -96,7 +96,9 @@ def relative_speed(
     goal = GOALS.get((model, context, engine, baseline), {}).get(count)
     against = f"tokens per second of {baseline} on the same {THREADS} cores"
     raw = {name: [round(speed, 2) for speed in speeds[name]] for name in (engine, baseline)}
-    name = f"{model}_{context}_" + (f"{count}_answers" if count else "prompt") + f"_{engine}" * (engine != OWN)
+    name = f"{model}_{context}_" + (f"{count}_answers" if count else "prompt")
+    if engine != OWN:
+        name += f"_{engine}"
     return figure(name, paired_ratio(speeds[engine], speeds[baseline]), "ratio", against, raw, at_least=goal)
 
 

@@ -44,7 +44,8 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
     model = open_gguf(gguf)
     if not only and model.pretrained.size_bytes > INT8_MOST_BYTES:
         parts = [part for part in parts if part != INT8]
-    if (engines := [part for part in parts if part in ENGINES]) or llama_bench:
+    engines = [part for part in parts if part in ENGINES]
+    if engines or llama_bench:
         program = llama_bench and llama_bench.resolve()
         yield from compute(speeds, gguf, engines, program, rounds, threads=THREADS, kernels=variables(THREADS))
     if MEMORY in parts:
@@ -70,9 +71,10 @@ def speeds(file: str, others: Sequence[str], llama_bench: str | None, rounds: in
             engines[ADAPTER] = adapted = DcnrEngine(model, GGUF, backend, slots, longest, bed.folder / GGUF)
             adapted.add_adapter(analyse(model.pretrained.definition), LoRA(rank=8))
         recurrent = state_bytes(analyse(model.pretrained.definition), GGUF, "sequence") > 0
-        for flash in ("on", "off") if llama_bench else ():
-            built = serve_llama_cpp.BatchedBenchEngine(Path(str(llama_bench)), Path(file), THREADS, flash, recurrent)
-            engines[f"llama-batched-bench -fa {flash}"] = built
+        if llama_bench:
+            for flash in ("on", "off"):
+                built = serve_llama_cpp.BatchedBenchEngine(Path(llama_bench), Path(file), THREADS, flash, recurrent)
+                engines[f"llama-batched-bench -fa {flash}"] = built
         for _, count, measured in serve.speeds_of(name, engines, [CONTEXT], rounds, model.vocab):
             for other in list(engines)[1:]:
                 pair = (other, OWN) if other == ADAPTER else (OWN, other)

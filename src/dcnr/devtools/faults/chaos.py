@@ -80,8 +80,10 @@ def chaos(
     from dcnr.runtime.forks import FORK_SERVERS
     from dcnr.verification.session import recompute
 
-    lasting = ("2h" if soak else "5m") if lasting is None else lasting
-    kill_every = ("50s" if soak else "20s") if kill_every is None else kill_every
+    if lasting is None:
+        lasting = "2h" if soak else "5m"
+    if kill_every is None:
+        kill_every = "50s" if soak else "20s"
     for_s, every_s = parse_duration("--for", lasting), parse_duration("--kill-every", kill_every)
     seed = secrets.randbelow(1 << 32) if seed is None else seed
     if soak and session is None and kinds is None:

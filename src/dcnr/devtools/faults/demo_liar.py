@@ -101,7 +101,8 @@ class Findings:
                 self.accused.append(peer)
             if self.auditors or not lied:
                 wrong = "was wrong" if first == last else "were wrong"
-                return [f"{self.names(auditors)} found that {steps} of {self.name(peer)} {wrong}{', too' * lied}"]
+                too = ", too" if lied else ""
+                return [f"{self.names(auditors)} found that {steps} of {self.name(peer)} {wrong}{too}"]
             self.auditors = auditors
             return [
                 f"{self.name(peer)} IS CAUGHT: {self.names(auditors)} have computed {steps} again from what it had received. They agree "

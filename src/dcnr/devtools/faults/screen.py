@@ -39,7 +39,7 @@ class PNodeRow:
             self.state,
             str(self.pid),
             size(self.memory_bytes),
-            f"{self.segments} segment{'s' * (self.segments != 1)}",
+            f"{self.segments} segment{'s' if self.segments != 1 else ''}",
             hosted,
         )
 

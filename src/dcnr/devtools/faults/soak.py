@@ -20,7 +20,19 @@ from dcnr.errors import Unavailable
 
 FOUNDER = ("orchestrator", "gateway")
 LONG_LIVED = (*FOUNDER, *STANDBYS, *TRUSTED)
-"""Every other one of these is never killed in the first half of a run, and the rest in the second, so that leaks have time to show."""
+"""Processes that are watched for leaks. Each is spared from kills for one half of a run, so that a leak has time to show."""
+_LONG_OUTAGE_SHARE = 0.4
+"""Share of the orchestrator's faults that are long outages."""
+_LONG_OUTAGE_INTERVALS = 3
+"""Length of a long outage, in units of ``every_s``. By default, it outlasts the lease of a replica."""
+_FAULT_INTERVALS = 0.05, 0.4
+"""Range of the length of an ordinary fault, in units of ``every_s``."""
+_CALM_INTERVALS = 0.4, 1.0
+"""Range of the pause between two faults, in units of ``every_s``."""
+_CONCURRENT_REQUESTS = 100
+_SETTLE_S = 300
+_SETTLE_PAUSE_S = 6
+"""Pause between the attempts of :func:`_settle`. Faster recounts would exceed the rate limit of a person."""
 Activity = Callable[[int], object]
 
 
@@ -56,15 +68,16 @@ class Soak:
     def _sample(self, number: int) -> None:
         for name, process in self._community.running.items():
             with suppress(psutil.Error, OSError):
-                if (used := self._community.measure(name))["threads"]:
+                used = self._community.measure(name)
+                if used["threads"]:
                     self._record("sample", process=name, pid=process.pid, **used)
 
     def _inject(self, names: tuple[str, ...], spared: tuple[str, ...]) -> None:
         """Injects one fault, and returns when it is over."""
         community, draw = self._community, self._random
         action = draw.choice(("kill", "suspend", "terminate" if names[0] in VOLUNTEERS else "kill"))
-        long = names[0] == "orchestrator" and draw.random() < 0.4  # By default, this outlasts the lease of a replica.
-        lasts_s = self._every_s * (3 if long else draw.uniform(0.05, 0.4))
+        long = names[0] == "orchestrator" and draw.random() < _LONG_OUTAGE_SHARE
+        lasts_s = self._every_s * (_LONG_OUTAGE_INTERVALS if long else draw.uniform(*_FAULT_INTERVALS))
         actions = {name: "suspend" if name in spared else action for name in names}
         self._fault = f"{' and '.join(f'{action} {name}' for name, action in actions.items())} for {lasts_s:.0f} s"
         self._record("fault", fault=self._fault)
@@ -72,12 +85,16 @@ class Soak:
             community.inflict(name, action)
         self._stopping.wait(lasts_s)
         for name, action in actions.items():
-            community.inflict(name, "resume") if action == "suspend" else community.start(name)
+            if action == "suspend":
+                community.inflict(name, "resume")
+            else:
+                community.start(name)
         self._fault = f"after {self._fault}"
 
     def _inject_for(self, for_s: float) -> None:
-        roles, due = [FOUNDER, *((name,) for name in LONG_LIVED + VOLUNTEERS)], list[tuple[str, ...]]()
-        while not self._stopping.wait(self._every_s * self._random.uniform(0.4, 1.0)):
+        roles = [FOUNDER, *((name,) for name in LONG_LIVED + VOLUNTEERS)]
+        due: list[tuple[str, ...]] = []
+        while not self._stopping.wait(self._every_s * self._random.uniform(*_CALM_INTERVALS)):
             for name, process in self._community.running.items():
                 if process.poll() is not None:
                     self._record("crash", error=f"{name} has ended with code {process.returncode}", fault=self._fault)
@@ -85,12 +102,13 @@ class Soak:
             if (share := (time.monotonic() - self._begun) / for_s) >= 1:
                 return
             due = due or self._random.sample(roles, len(roles))
-            self._inject(due.pop(), LONG_LIVED[share < 0.5 :: 2])
+            spared = LONG_LIVED[1::2] if share < 0.5 else LONG_LIVED[::2]
+            self._inject(due.pop(), spared)
 
     def run(self, for_s: float) -> None:
         """Runs for at least ``for_s`` seconds, and ends all processes. Raises :class:`Unavailable` if the community does not start."""
         # Chats and submissions run concurrently, so that an outage does not lower the number of requests that it hits.
-        community, requests = self._community, ThreadPoolExecutor(100)
+        community, requests = self._community, ThreadPoolExecutor(_CONCURRENT_REQUESTS)
         try:
             community.start("orchestrator")
             _settle(partial(community.command, "status"))
@@ -122,11 +140,11 @@ class Soak:
 
 
 def _settle(work: Callable[[], object]) -> None:
-    """Repeats ``work`` until it succeeds, for five minutes at most. Raises the last error."""
-    deadline = time.monotonic() + 300
+    """Repeats ``work`` until it succeeds, for ``_SETTLE_S`` at most. Raises the last error."""
+    deadline = time.monotonic() + _SETTLE_S
     while time.monotonic() < deadline:
         with suppress(Unavailable, OSError):
             work()
             return
-        threading.Event().wait(6)  # Faster recounts would exceed the rate limit of a person.
+        threading.Event().wait(_SETTLE_PAUSE_S)
     work()

@@ -30,7 +30,8 @@ class Club:
         with closing(HTTPSConnection(at, context=self._tls) if at else HTTPConnection(self._community.proxy)) as http:
             http.timeout = TIMEOUT_S
             http.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
-            text = (reply := http.getresponse()).read().decode()
+            reply = http.getresponse()
+            text = reply.read().decode()
         last = text.removesuffix("data: [DONE]\n\n").rpartition("data: ")[2]
         if reply.status != 200 or "error" in json.loads(last):
             raise Unavailable(f"{path}: {reply.status} {' '.join(last.split())[:300]}")
@@ -43,7 +44,8 @@ class Club:
             raise Unavailable(f"the response is incomplete: {reply}")
 
     def submit(self, number: int) -> None:
-        example = {"prompt": [{"role": "user", "content": (question := f"Example {number}?")}], "chosen": "Yes, it is."}
+        question = f"Example {number}?"
+        example = {"prompt": [{"role": "user", "content": question}], "chosen": "Yes, it is."}
         self._call(number, "/api/v1/submissions", examples=[example])
         self._acknowledged.append(question)
 

@@ -91,14 +91,18 @@ class SoakCommunity:
 
     def tree(self, name: str) -> list[psutil.Process]:
         """Returns a process with its descendants; nothing if it has ended."""
+        process = self.running[name]
         with suppress(psutil.NoSuchProcess):
-            if (process := self.running[name]).poll() is None:
+            if process.poll() is None:
                 return [psutil.Process(process.pid), *psutil.Process(process.pid).children(recursive=True)]
         return []
 
     def inflict(self, name: str, action: str) -> None:
         """Does ``suspend``, ``resume`` or ``kill`` to a process's whole tree. With ``terminate``, it leaves, and loses its home."""
-        for process in self.tree(name)[: 1 if action == "terminate" else None]:
+        targets = self.tree(name)
+        if action == "terminate":  # The process ends its own children.
+            targets = targets[:1]
+        for process in targets:
             with suppress(psutil.NoSuchProcess):
                 getattr(process, action)()
         if action in ("kill", "terminate"):

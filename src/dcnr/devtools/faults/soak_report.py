@@ -10,6 +10,8 @@ from typing import Any
 from dcnr.cli.show.output import print_table, say
 
 Record = dict[str, Any]
+ANSWERED_GOAL = 0.999
+"""Least share of the chats that must be answered."""
 
 
 def summarize(file: Path) -> Record:
@@ -28,7 +30,7 @@ def summarize(file: Path) -> Record:
         "seconds": records[-1]["at_s"] if records else 0,
         "faults": len(groups["fault"]),
         "answered": answered,
-        "passed": answered >= 0.999 and recounted and not groups["crash"],
+        "passed": answered >= ANSWERED_GOAL and recounted and not groups["crash"],
     }
 
 
@@ -57,5 +59,5 @@ def show(report: Record) -> None:
     say("[...]: the medians in the four quarters of the process's longest life, then the maximum of the run")
     say("{answered:.3%} of the chats were answered in {seconds:.0f} s with {faults} faults".format(**report))
     say(
-        f"{'passed' if report['passed'] else 'FAILED'}: the goals are 99.9%, no crash, and a recount that finds each submission once"
+        f"{'passed' if report['passed'] else 'FAILED'}: the goals are {ANSWERED_GOAL:.1%}, no crash, and a recount that finds each submission once"
     )
