@@ -404,7 +404,7 @@ class Limits:
     parser_least_bytes: int = 32 << 20
     """Memory for a replica's grammars and their parsers within ``serving_overhead_bytes``. A usual one takes up to a few MB."""
     parser_extra_bytes: int = 256 << 20
-    """Most memory that a replica reserves for them in addition. A long string with ``maxLength`` takes 50 MB."""
+    """Most memory that a replica reserves for grammars beyond ``parser_least_bytes``. A long string with ``maxLength`` takes 50 MB."""
     max_logprobs: int = 100
     """Most top log probabilities that a PNode returns per token. Clients ask for up to 20."""
     stream_interval_s: float = 0.05

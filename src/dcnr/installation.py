@@ -57,7 +57,8 @@ def extra_command(extra: str) -> str:
     if built_with.is_file():  # A container is read-only.
         extras = f"{built_with.read_text(encoding='utf-8').strip()},{extra}"
         return f"docker compose --profile community build --build-arg EXTRAS={extras}"
-    if (installer := prefix.parent / "install.ps1").is_file():
+    installer = prefix.parent / "install.ps1"
+    if installer.is_file():
         return f'powershell -ExecutionPolicy Bypass -File "{installer}" -Extras {extra}'
     if (prefix / "install").is_file():
         return command_line("sh", str(prefix.parent / "current" / "install"), "--extras", extra)

@@ -89,7 +89,7 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
         if on_progress is not None:
             on_progress("downloading examples", done, 0)
     assert first is not None
-    pending = f"; {first.pending:,} waiting for review" * bool(first.pending)
+    pending = f"; {first.pending:,} waiting for review" if first.pending else ""
     if not found:
         raise InvalidData(
             f"no example is approved yet{pending}. People submit and review them with their personal links"

@@ -264,7 +264,7 @@ class AsyncClient(PeopleRequests):
         if options.steps is None:
             rows = fitter.size(manifest).train
             epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)
-            notify(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {recipe.steps:,} steps")
+            notify(f"{epochs} epoch{'s' if epochs != 1 else ''} of {rows:,} rows: {recipe.steps:,} steps")
 
         async def create() -> AsyncRun:
             if recipe.lora is None:
@@ -335,7 +335,7 @@ class AsyncClient(PeopleRequests):
         """
         from dcnr.client.evaluation.evaluate import evaluate
 
-        if isinstance(data := options.data, str) and await community_data.means_community(self, data):
+        if isinstance(options.data, str) and await community_data.means_community(self, options.data):
             options = replace(options, data=await community_data.held_out_examples(self))
         return await evaluate(self, self._toolkit, options)
 

@@ -33,12 +33,13 @@ def describe(event: e.SessionEvent, details: bool = False) -> str | None:
     match event:
         case e.Placed():
             hosts = sorted(set(event.vnodes.values()))
-            several = "s" * (len(hosts) > 1)
+            several = "s" if len(hosts) > 1 else ""
             count = f"{len(hosts)} pair{several} of PNodes" if event.twins else f"{len(hosts)} PNode{several}"
             if is_data_parallel(event.why):
                 count = f"{'2 updaters' if event.twins else '1 updater'} for data-parallel training"
             start = f"from step {event.base_step}" if event.base_step else "from the beginning"
-            return f"placed {len(event.vnodes)} VNodes on {count} {start}" + f" (log entry {event.index})" * details
+            entry = f" (log entry {event.index})" if details else ""
+            return f"placed {len(event.vnodes)} VNodes on {count} {start}{entry}"
         case e.PNodeLost():
             return f"PNode {event.peer[:8]} lost with {len(event.vnodes)} VNodes: {event.reason}"
         case e.RecoveryPhase():
@@ -71,7 +72,7 @@ def describe(event: e.SessionEvent, details: bool = False) -> str | None:
                 "the PNodes are of several numeric classes: the last bits of results depend on which of them computes"
             )
         case e.ExactnessLost():
-            classes = f" ({event.new[:8]} in place of {event.old[:8]})" * details
+            classes = f" ({event.new[:8]} in place of {event.old[:8]})" if details else ""
             return f"the PNodes are of another numeric class{classes}: the last bits of results may differ from now on"
         case e.Waiting():
             return f"waiting: {event.reason}"
@@ -150,7 +151,8 @@ class EventFormatter:
         for (source, target), why in whys.items():
             vnodes = [m.vnode for m in self._moved if (m.source, m.target) == (source, target)]
             what = f"VNode {vnodes[0]}" if len(vnodes) == 1 else f"{len(vnodes)} VNodes"
-            yield f"{what} moved from {source[:8]} to {target[:8]}" + f": {why}" * self._details
+            reason = f": {why}" if self._details else ""
+            yield f"{what} moved from {source[:8]} to {target[:8]}{reason}"
 
 
 class Meter:

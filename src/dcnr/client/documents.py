@@ -19,7 +19,8 @@ class DocumentRequests(ReleaseRequests):
     async def add_document(self, document: DocumentText) -> dict[str, Any]:
         """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
         ``replaced`` another, and the frozen ``datasets`` that hold text of that one."""
-        check_size(len(text := document.to_bytes()))
+        text = document.to_bytes()
+        check_size(len(text))
         return await self.document(m.AddDocument(text=text))
 
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
@@ -31,14 +32,14 @@ class DocumentRequests(ReleaseRequests):
     ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
         """Put the passages that examples refer to into their last questions: see :meth:`RatedExample.with_passages`. Also returns the
         ids of all documents that have one of them. Documents are downloaded a few at a time."""
-        wanted, passages, holders = (
-            {id for one in examples for id in one.passages},
-            {},
-            defaultdict[str, list[str]](list),
-        )
+        wanted = {id for one in examples for id in one.passages}
+        passages = {}
+        holders: dict[str, list[str]] = defaultdict(list)
         ids = [one.id for one in await self.documents()] if wanted else []
         async for document, text in document_calls.document_texts(self, ids):
-            for passage in DocumentText.from_bytes(text).passages if text else ():
+            if not text:  # The document has been removed or lost.
+                continue
+            for passage in DocumentText.from_bytes(text).passages:
                 if (id := passage.id) in wanted:
                     passages[id] = passage
                     holders[id].append(document)
@@ -65,5 +66,6 @@ class DocumentRequests(ReleaseRequests):
         page: dict[str, Any] = {}
         while page.get("before") != 0:
             request = m.SearchSubmissions(status=status, text=text, before=page.get("before", 0), documents=documents)
-            for submission in (page := await self.document(request))["submissions"]:
+            page = await self.document(request)
+            for submission in page["submissions"]:
                 yield submission

@@ -41,7 +41,7 @@ class LocalClient:
             return self._client
         with progress_bar(self._progress) as self._update:
             self._network.start()
-            what = f"{self._pnodes} PNode{'s' * (self._pnodes != 1)}"
+            what = f"{self._pnodes} PNode{'s' if self._pnodes != 1 else ''}"
             self._update(1, 1, f"network at {self._network.address}: {what}, home {self._home}")
         try:
             self._client = Client(self._network.address, self._toolkit)
@@ -72,4 +72,4 @@ class LocalClient:
         else:
             self._starting.append(child.name)
         ready = sum(other.ready for other in self._network.children)
-        self._update(ready, 1 + self._pnodes, f"starting {', '.join(self._starting)}" * bool(self._starting))
+        self._update(ready, 1 + self._pnodes, f"starting {', '.join(self._starting)}" if self._starting else "")

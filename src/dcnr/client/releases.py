@@ -87,7 +87,8 @@ class ReleaseRequests(Requests):
         definition, tokenizer = (await self.network(release.network))[1], await self._tokenizer_file(release.reads)
         lora, fitted = await asyncio.to_thread(adapter.fitted, release, definition, tokenizer)
         name = name or str(fitted.origin.get("hub") or fitted.origin["folder"])
-        run = rewritten(network := analyse(definition), (*release.rewrites, lora))
+        network = analyse(definition)
+        run = rewritten(network, (*release.rewrites, lora))
         return await self._upload(fitted, name, network, run.rewrites, release.weights, on_progress)
 
     async def _upload(

@@ -44,8 +44,9 @@ class AsyncRun:
         """The last known status of the session, for ``repr``."""
 
     def __repr__(self) -> str:
-        network = f" of model {self.model_name or self.network_name!r}" * bool(self.network_name)
-        return f"<{type(self).__name__} {self.id}{network}{': ' * bool(self.standing)}{self.standing}>"
+        network = f" of model {self.model_name or self.network_name!r}" if self.network_name else ""
+        standing = f": {self.standing}" if self.standing else ""
+        return f"<{type(self).__name__} {self.id}{network}{standing}>"
 
     def __aiter__(self) -> AsyncIterator[SessionEvent]:
         return self.events()

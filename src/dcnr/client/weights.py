@@ -60,7 +60,7 @@ class AsyncWeights:
     _newest: tuple[VNodeId, dict[VNodeId, dict[str, Array]]] = field(default=(VNodeId(""), {}), init=False, repr=False)
 
     def __repr__(self) -> str:
-        step = f" at step {self.step}" * bool(self.step)
+        step = f" at step {self.step}" if self.step else ""
         return f"<weights of model {self.definition.name!r}: {self.name}{step}>"
 
     def __post_init__(self) -> None:

@@ -266,7 +266,7 @@ def judge(facts: ReachabilityFacts) -> ReachabilityVerdict:
         return ReachabilityVerdict(
             state=UNKNOWN, reason=facts.not_asked or "nobody else was asked to connect to it yet"
         )
-    relays = f"through relay{'s' * (len(facts.relays) > 1)} {' and '.join(facts.relays)}"
+    relays = f"through relay{'s' if len(facts.relays) > 1 else ''} {' and '.join(facts.relays)}"
     lost = "; ".join(f"relay {relay}: {why}" for relay, why in facts.lost.items()) or "no relay is known"
     if facts.refused:
         reason, advice = _obstacle(facts)

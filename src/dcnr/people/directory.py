@@ -142,12 +142,15 @@ class Directory(LogState):
     def rows(self) -> Iterator[Entry]:
         yield from ({"do": "gateway", "url": url, "public": public} for public, url in self._urls.items())
         for one in (self.owner, *self.removed.values(), *self.people.values()):
-            added: Entry = {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
-            changes: list[Entry] = [
-                {"do": "consent", "named": one.named},
-                *({"do": "tie", "invite": id} for id in one.invites),
-            ]
-            entries = [added] * (one is not self.owner) + changes + [{"do": "remove"}] * (one.id in self.removed)
+            entries: list[Entry] = []
+            if one is not self.owner:
+                entries.append(
+                    {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
+                )
+            entries.append({"do": "consent", "named": one.named})
+            entries.extend({"do": "tie", "invite": id} for id in one.invites)
+            if one.id in self.removed:
+                entries.append({"do": "remove"})
             yield from (entry | {"person": one.id} for entry in entries)
 
     def _apply(self, entry: Entry) -> None:

@@ -18,6 +18,8 @@ PASSAGE_CHARACTERS = 4000
 """Length limit of a passage's text, well above 300 tokens in any script."""
 LABEL_CHARACTERS = 300
 """Length limit of a document's name, and of a title or heading."""
+_PAGE_LIMIT = 2**31
+"""Page numbers are below this, so that they fit a signed 32-bit integer."""
 PASSAGES_INSTRUCTION = (
     "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
     "followed by the passage's number in square brackets."
@@ -81,14 +83,16 @@ class DocumentText:
 
 
 def _passage(title: str, value: Any) -> Passage:
-    if type(page := value["page"]) is not int or not 0 <= page < 2**31:
+    page = value["page"]
+    if type(page) is not int or not 0 <= page < _PAGE_LIMIT:
         raise InvalidData("expected a page number")
     heading, text = _text(value, "heading", LABEL_CHARACTERS), _text(value, "text", PASSAGE_CHARACTERS)
     return Passage(title=title, heading=heading, page=page, text=text)
 
 
 def _text(value: Any, key: str, most: int) -> str:
-    if not isinstance(text := value[key], str) or len(text) > most or _UNPRINTABLE.search(text):
+    text = value[key]
+    if not isinstance(text, str) or len(text) > most or _UNPRINTABLE.search(text):
         raise InvalidData(f"expected a {key} of at most {most:,} characters, without control characters")
     return text
 
@@ -106,12 +110,10 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
     if not passages:
         return question
     # Small models copy the passages instead of answering if these begin with their numbers, or if the question is not last.
-    quoted = (
-        f"{', '.join(dict.fromkeys(filter(None, (one.title, one.heading))))}:\n{one.text} [{number}]".removeprefix(
-            ":\n"
-        )
-        for number, one in passages.items()
-    )
+    quoted = []
+    for number, one in passages.items():
+        label = ", ".join(dict.fromkeys(filter(None, (one.title, one.heading))))
+        quoted.append(f"{label}:\n{one.text} [{number}]".removeprefix(":\n"))
     return "\n\n".join((*quoted, PASSAGES_INSTRUCTION + _QUESTION + question))
 
 

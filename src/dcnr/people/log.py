@@ -17,7 +17,7 @@ DOCUMENT = "document-"
 TOMBSTONES = f"{PREFIX}withdrawn/"
 SNAPSHOTS = "snapshots/"
 SNAPSHOT_FORMAT = 2
-"""Changes with the fields of a state and with the effect of any entry, because a snapshot lacks what its writer did not understand."""
+"""Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]
 """A log entry: a JSON object whose field ``do`` names the change."""

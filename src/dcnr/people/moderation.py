@@ -11,6 +11,8 @@ from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, WITHDR
 
 REASON_CHARACTERS = 500
 """Length limit of the reason for a rejection or removal. It stays in the log."""
+_NUMBER_DIGITS = 18
+"""Longest name that is read as a submission's number. ``int`` raises for very long ones."""
 STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN)
 _OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
 """The status that each action of a producer gives a submission."""
@@ -27,7 +29,7 @@ def find(state: Submissions, name: str) -> Submission:
     """Returns the submission with this id or number. Raises :class:`UnknownName`."""
     if name in state.by_id:
         return state.by_id[name]
-    if name.isdecimal() and len(name) < 19 and 0 < int(name) <= len(state.all):
+    if name.isdecimal() and len(name) <= _NUMBER_DIGITS and 0 < int(name) <= len(state.all):
         return state.all[int(name) - 1]
     raise UnknownName(f"there is no submission {name[:80]!r}")
 
@@ -55,11 +57,9 @@ def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | Non
     submission = find(state, id)
     if submission.status in (REMOVED, WITHDRAWN):
         raise Refused(f"the submission has been {submission.status} since, so its review cannot be undone")
-    return (
-        {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
-        if person in submission.reviews
-        else None
-    )
+    if person not in submission.reviews:
+        return None
+    return {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
 
 
 def moderate(submission: Submission, action: str, who: Entry) -> Entry | None:

@@ -21,18 +21,25 @@ def contributions(provenance: Mapping[str, Any], quote: Callable[[str], str] = s
     if "machines" in provenance:
         version, audits = provenance["dataset_version"], provenance["audits"]
         losses = ", ".join(f"{loss:.4f} at step {step:,}" for step, loss in provenance["validation_losses"])
+        dataset = ""
+        if version:
+            dataset = f"community-v{version}, handle {provenance['dataset'][:12]}"
+        elif provenance["dataset"]:
+            dataset = f"handle {provenance['dataset'][:12]}"
+        if audits is None:
+            audited = "not recorded" if provenance["community"] else "none without a community"
+        else:
+            audited = (
+                f"{audits['audited_steps']:,} of {audits['steps']:,} steps that machines took were checked by other machines; "
+                f"machines caught with wrong results: {audits['quarantines']}"
+            )
         facts = {
-            "Dataset version": f"community-v{version}, handle {provenance['dataset'][:12]}"
-            if version
-            else f"handle {provenance['dataset'][:12]}" * bool(provenance["dataset"]),
+            "Dataset version": dataset,
             "Examples by": credits("authors", "person", "people"),
             "Reviewed by": credits("reviewers", "person", "people"),
             "Machines": credits("machines", "machine", "machines"),
             "Machines lent by": credits("volunteers", "person", "people"),
-            "Audits": ("not recorded" if provenance["community"] else "none without a community")
-            if audits is None
-            else f"{audits['audited_steps']:,} of {audits['steps']:,} steps that machines took were checked by other machines; "
-            f"machines caught with wrong results: {audits['quarantines']}",
+            "Audits": audited,
             "Validation loss": losses or "not measured",
         }
     if (vote := provenance.get("vote")) is not None:

@@ -24,7 +24,7 @@ REMOVED = "removed"
 @dataclass(slots=True, kw_only=True, eq=False)
 class Submission:
     id: str
-    """The sha256 of the stored text, for a document after :data:`~dcnr.people.log.DOCUMENT`."""
+    """The sha256 of the stored text. A document's id has the prefix :data:`~dcnr.people.log.DOCUMENT`."""
     number: int
     """Position among all submissions, from 1."""
     author: str
@@ -42,9 +42,9 @@ class Submission:
     spans: list[list[int]] = field(default_factory=list)
     """For each approval that has ended, the numbers of the log entries that began and ended it."""
     entries: list[int] = field(default_factory=list)
-    """Numbers of the log entries that have reviewed or moderated it, which say who did and why."""
+    """Numbers of the log entries that have reviewed or moderated this submission. They say who did and why."""
     corrects: str = ""
-    """Id of the submission whose bad answer it corrects."""
+    """Id of the submission whose bad answer this one corrects."""
     document: Mapping[str, Any] | None = None
     """``name``, ``source_sha256``, ``passages`` and ``size_bytes`` of a document; ``None`` = it is an example."""
 
@@ -52,7 +52,7 @@ class Submission:
         return self.status == PENDING and self.author != person and person not in self.reviews
 
     def was_approved(self, position: int) -> bool:
-        """Whether it counted as approved after the log entry with this number."""
+        """Whether the submission counted as approved after the log entry with this number."""
         still = self.status == APPROVED and self.approved_at <= position
         return still or any(began <= position < ended for began, ended in self.spans)
 
@@ -69,7 +69,7 @@ class Version:
     reviewers: Mapping[str, int]
     """Number of reviews of these examples by person id."""
     documents: list[str] = field(default_factory=list)
-    """Ids of the documents whose passages any of its datasets holds."""
+    """Ids of the documents whose passages any of this version's datasets holds."""
 
 
 class Submissions(LogState):
@@ -138,9 +138,11 @@ class Submissions(LogState):
     ) -> tuple[str, bytes]:
         """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn.
         ``retracted``: ids whose withdrawals wait at a standby."""
-        attempt, kind = 0, DOCUMENT * isinstance(example, DocumentText)
+        prefix = DOCUMENT if isinstance(example, DocumentText) else ""
+        attempt = 0
         while True:
-            id = kind + hashlib.sha256(data := example.to_bytes(author=author, attempt=attempt)).hexdigest()
+            data = example.to_bytes(author=author, attempt=attempt)
+            id = prefix + hashlib.sha256(data).hexdigest()
             if id not in self.withdrawn and id not in retracted:
                 return id, data
             attempt += 1
@@ -187,7 +189,7 @@ class Submissions(LogState):
     def retract(self, person: str, queued: str) -> Entry | None:
         """Logs a withdrawal from a standby's queue. If the submission has not arrived, it never will."""
         if (submission := self.by_id.get(self.queued.get(queued) or queued)) is not None:
-            return self.withdraw([submission.id] * (submission.author == person))
+            return self.withdraw([submission.id] if submission.author == person else [])
         return None if queued in self.queued else {"do": "withdraw", "ids": [queued], "queued": {queued: ""}}
 
     def review(self, person: str, id: str, approve: bool, reason: str = "", unix_s: float = 0.0) -> Entry | None:
@@ -255,9 +257,12 @@ class Submissions(LogState):
         name, value = row
         match name:
             case "all":
-                self.all.append(one := Submission(**dict(zip(Submission.__slots__, value, strict=True))))
+                one = Submission(**dict(zip(Submission.__slots__, value, strict=True)))
+                self.all.append(one)
                 self.by_id[one.id] = one
-                self.by_author.setdefault(one.author, {}).update({} if one.status == WITHDRAWN else {one.id: one})
+                of_author = self.by_author.setdefault(one.author, {})
+                if one.status != WITHDRAWN:
+                    of_author[one.id] = one
             case "versions":
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
@@ -286,7 +291,8 @@ class Submissions(LogState):
                     entry["id"], entry["person"], float(entry["unix_s"]), trains=False, document=entry["document"]
                 )
                 self.by_id[entry["id"]].entries.append(self.position)
-            case "review" if (submission := self.by_id[entry["id"]]).is_reviewable(entry["person"]):
+            case "review" if self.by_id[entry["id"]].is_reviewable(entry["person"]):
+                submission = self.by_id[entry["id"]]
                 submission.entries.append(self.position)
                 submission.reviews[entry["person"]] = bool(entry["approve"])
                 self._barred[entry["person"]] += 1
@@ -370,7 +376,8 @@ class Submissions(LogState):
         for one in examples:
             if not one.split:
                 one.split = "validation" if one.id in held_out else "train"
-                self.held_out += [one] * (one.id in held_out)
+                if one.id in held_out:
+                    self.held_out.append(one)
         self.versions.append(
             Version(
                 number=len(self.versions) + 1,

@@ -85,7 +85,9 @@ class Vote:
             return "only the people who had been added when this vote was opened can take part"
         if not self.left_for(person):
             return f"you have cast all of your {self.quota} ballots"
-        return "you have voted on this question: ask another one" * (question in self.questions.get(person, ()))
+        if question in self.questions.get(person, ()):
+            return "you have voted on this question: ask another one"
+        return ""
 
     def count(self, ballot: Ballot) -> None:
         """Counts a ballot if it is valid, and ends the vote if that decides it."""
@@ -121,7 +123,7 @@ class Vote:
             "ties": self.counts[TIE],
             "share": wins / (wins + losses) if wins + losses else None,
             "interval": list(sequential.interval(wins, losses, self.alpha)),
-            "needed": max(needed, self.quorum - len(self.questions)) * (self.outcome == OPEN),
+            "needed": max(needed, self.quorum - len(self.questions)) if self.outcome == OPEN else 0,
             "ballots_left": self.ballots_left,
         }
 

@@ -145,7 +145,8 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
 
 def _waits(info: SessionInfo) -> str:
     state = "waits" if info.state == "waiting" else f"is {info.state}"
-    return f"session {info.session[:8]} {state}" + f": {info.reason}" * bool(info.reason)
+    reason = f": {info.reason}" if info.reason else ""
+    return f"session {info.session[:8]} {state}{reason}"
 
 
 def explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:

@@ -65,7 +65,8 @@ def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) ->
         if not offline or not is_published(name):
             raise
         net = None
-    if not isinstance(found := outside_network(name, net), str):
+    found = outside_network(name, net)
+    if not isinstance(found, str):
         return _published(found)
     assert net is not None
     try:

@@ -65,15 +65,20 @@ _FALLBACKS: Final = {"Q4_K": "Q5_0", "Q6_K": "Q8_0"}
 """The types that replace K-quants in a matrix whose rows are not whole blocks."""
 
 
+def _has_wider_matrices(block: int, blocks: int) -> bool:
+    """Whether Q4_K_M gives six bits to a block's ``_WIDER`` matrices: in the first and last eighth, and in every third block between."""
+    middle = range(blocks // 8, 7 * blocks // 8)
+    return block not in middle or (block - middle.start) % 3 == 2
+
+
 def in_q4_k_m(config: Mapping[str, Any]) -> Network:
     """Returns the model of a ``config.json`` with the tensor types that ``llama-quantize`` gives it for Q4_K_M."""
     family = family_of(config)
     spec = family.read(family.fields(config))
     plain = analyse(build(spec, family.model_type, min(spec.positions, CONTEXT)).definition())
-    count, wider = len(spec.layers), {("embedder" if spec.tied else "head", "weight")}
-    for number in range(count):
-        # Besides the output layer, these have six bits: in the first and last eighth of the blocks, and in every third one between.
-        if not count // 8 <= number < 7 * count // 8 or (number - count // 8) % 3 == 2:
+    wider = {("embedder" if spec.tied else "head", "weight")}  # The output layer always has six bits.
+    for number in range(len(spec.layers)):
+        if _has_wider_matrices(number, len(spec.layers)):
             wider |= {(f"block_{number}_{part}", name) for part, name in _WIDER.items()}
     types: dict[VNodeId, dict[str, str]] = {}
     for vnode, info in plain.vnodes.items():

@@ -31,7 +31,7 @@ _THREAD_BYTES_PER_S: Final = 13e9
 _MACHINE_BYTES_PER_S: Final = 40e9
 """Memory bandwidth assumed for a whole machine: four fifths of the peak of two channels of DDR4-3200."""
 _BYTES_PER_FLOP: Final = 0.15
-"""Bytes of weights that a PNode decodes with for each FLOP that it announces, which limits slow cores."""
+"""Bytes of weights that a PNode can decode per announced FLOP. This bounds the speed of slow cores."""
 
 
 def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[str, Any]:
@@ -44,9 +44,12 @@ def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[
     for host, first, end in zip(hosts, (0, *ends), ends, strict=False):
         read_bytes = token_bytes(network, precision, layout.vnodes[first:end], ASSUMED_TOKENS)
         token_s += read_bytes / _decoded_bytes_per_s(host)
+    placement = None
+    if hosts:
+        placement = "whole" if len(hosts) == 1 else "split"
     return {
         "memory_bytes": need.fixed + need.least,
-        "placement": None if not hosts else "whole" if len(hosts) == 1 else "split",
+        "placement": placement,
         "pnodes": [host.peer for host in hosts],
         "tokens_per_s": 1 / token_s if hosts else None,
     }

@@ -36,7 +36,7 @@ class Plan:
     mixed_speedup: float
     """Predicted speedup of ``--exact mixed``; 0 = no clear one."""
     inference_bytes: int | None
-    """See :func:`inference_bytes`."""
+    """The least memory of a replica of the model; ``None`` = it cannot have replicas."""
 
 
 def plan_training(

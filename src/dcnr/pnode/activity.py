@@ -148,7 +148,7 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
     ]
     if activity.hosted and activity.linked:
         parts = [
-            f"{count} VNode{'s' * (count > 1)} of {name!r} " + _purpose(session)
+            f"{count} VNode{'s' if count > 1 else ''} of {name!r} " + _purpose(session)
             for session, (name, count) in activity.hosted.items()
         ]
         rest = ", and hands them over before it rests" if activity.paused else ""
@@ -156,12 +156,14 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
             rest = ", and hands them over before it ends, for at most 20 s. Ctrl-C ends it at once"
         work.insert(0, f"computing {' and '.join(parts)}{rest}")
     if work and activity.linked:
-        return (
-            "; ".join(work)
-            + ", with its GPU" * activity.gpu
-            + (activity.throttling and f"; {activity.throttling}")
-            + (f", but {_home(activity)}" if activity.home_problem else "")
-        )
+        text = "; ".join(work)
+        if activity.gpu:
+            text += ", with its GPU"
+        if activity.throttling:
+            text += f"; {activity.throttling}"
+        if activity.home_problem:
+            text += f", but {_home(activity)}"
+        return text
     if activity.paused:
         return activity.rest or "paused"
     if not activity.linked:
@@ -178,7 +180,7 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
         words = " ".join(reason.rpartition("': ")[2] for reason in status.idle.split("; "))
         lacks_memory = "disk" not in words and any(word in words for word in (" memory", " free"))
         offer = f". It offers {mb(activity.memory_bytes)} of memory, which `dcnr limits --memory` changes"
-        return f"waiting: this machine is {status.idle}{offer * lacks_memory}"
+        return f"waiting: this machine is {status.idle}{offer if lacks_memory else ''}"
     if not status.sessions_running:
         return "waiting: the community trains nothing at the moment"
     # Older orchestrators give no reason.

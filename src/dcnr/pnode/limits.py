@@ -71,7 +71,7 @@ class Conditions:
     month_bytes: int = 0
     """The PNode's traffic in this calendar month."""
     busy: bool = False
-    """Whether that load has lasted for long enough to make the PNode rest. :class:`RestPolicy` decides it."""
+    """Whether the load of other programs has lasted for long enough to make the PNode rest. :class:`RestPolicy` decides it."""
     paused: bool = False
     """Whether the volunteer has paused the PNode by hand."""
     exceeded: str = ""

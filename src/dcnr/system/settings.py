@@ -47,7 +47,11 @@ def _hours(text: str, option: str) -> Hours:
         for word in part.replace(",", " ").split():
             if word[0].isalpha() and rules[-1][1]:
                 rules.append(([], []))
-            rules[-1][not word[0].isalpha()].append(word)
+            days, times = rules[-1]
+            if word[0].isalpha():
+                days.append(word)
+            else:
+                times.append(word)
     minutes: set[int] = set()
     shown = []
     try:
@@ -83,12 +87,15 @@ def _minutes(word: str) -> range:
         hour, minute, end_hour, end_minute = (int(number or 0) for number in match.groups())
         start, end = 60 * hour + minute, 60 * end_hour + end_minute
         if max(minute, end_minute) < 60 and start < DAY_MINUTES and end <= DAY_MINUTES and start != end:
-            return range(start, end + DAY_MINUTES * (end < start))
+            if end < start:  # The span ends on the next day.
+                end += DAY_MINUTES
+            return range(start, end)
     raise ValueError(word)
 
 
 def _clock(minute: int) -> str:
-    minute -= DAY_MINUTES * (minute > DAY_MINUTES)
+    if minute > DAY_MINUTES:
+        minute -= DAY_MINUTES
     return f"{minute // 60:02}:{minute % 60:02}"
 
 

@@ -81,8 +81,12 @@ async def _read(client: Requests, column: Column, shard: Shard) -> np.ndarray[An
 
 
 def _cell(values: np.ndarray[Any, Any], labels: tuple[str, ...]) -> str:
-    shown = (
-        labels[int(value)] if 0 <= value < len(labels) else str(value) if isinstance(value, int) else f"{value:.4g}"
-        for value in values[:SAMPLE_VALUES].tolist()
-    )
-    return ", ".join(shown) + f", and {len(values) - SAMPLE_VALUES:,} more" * (len(values) > SAMPLE_VALUES)
+    def shown(value: float) -> str:
+        if 0 <= value < len(labels):
+            return labels[int(value)]
+        return str(value) if isinstance(value, int) else f"{value:.4g}"
+
+    text = ", ".join(map(shown, values[:SAMPLE_VALUES].tolist()))
+    if len(values) > SAMPLE_VALUES:
+        text += f", and {len(values) - SAMPLE_VALUES:,} more"
+    return text

@@ -74,7 +74,9 @@ class Journal:
             return ""
         if record.kind not in _UNLISTED_KINDS:
             level, text = explain(record.kind, record.data)
-            self._new[level is not Level.DETAIL].append((next(self._numbers), record, level, text or record.kind))
+            details, notable = self._new
+            queue = details if level is Level.DETAIL else notable
+            queue.append((next(self._numbers), record, level, text or record.kind))
         match event:
             case e.Other(name="pnode_gone", values={"peer": peer, "reason": reason} as values):
                 if values.get("contributed", peer in contributors):
@@ -168,7 +170,7 @@ def _update_incident(incident: _Incident, event: e.SessionEvent) -> None:
 
 def _settle(incident: _Incident, how: str) -> None:
     steps = incident.replayed
-    again = f", and {steps} step{'s were' if steps > 1 else ' was'} computed again" * bool(steps)
+    again = f", and {steps} step{'s were' if steps > 1 else ' was'} computed again" if steps else ""
     lost = (
         "Nothing was lost." if incident.exact else "No step was lost, but the last bits may differ on these machines."
     )

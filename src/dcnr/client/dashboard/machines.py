@@ -106,7 +106,9 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
     if info.colour == "yellow":
         return "silent", "Silent for a moment", "If it stays so, others take its work."
     if work:
-        text = ", and ".join(work).removeprefix("is ") + ", and hands that over" * info.leaving
+        text = ", and ".join(work).removeprefix("is ")
+        if info.leaving:
+            text += ", and hands that over"
         return "working", text[0].upper() + text[1:], reasons
     if info.leaving:
         return "paused", "Takes nothing new", "It is drained, or about to end."

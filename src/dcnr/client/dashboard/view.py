@@ -114,7 +114,8 @@ class DashboardState:
         self._contributors &= rows.keys()
         counts = Counter(row["name"] for row in rows.values())
         for peer, row in rows.items():
-            row["name"] += f" ({peer[:6]})" * (counts[row["name"]] > 1)
+            if counts[row["name"]] > 1:
+                row["name"] += f" ({peer[:6]})"
         return rows
 
     def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
@@ -140,7 +141,7 @@ class DashboardState:
                 yield {"model": id, "title": title, "chat": chat}
         for info in sorted(self.releases, key=lambda info: (not info.current, -info.added_unix_s)):
             if info.release.reads:
-                title = info.release.name + f" ({CURRENT})" * info.current
+                title = f"{info.release.name} ({CURRENT})" if info.current else info.release.name
                 yield {"model": info.id, "title": title, "chat": chats[info.id]}
 
 
@@ -153,6 +154,9 @@ def _sessions_of(info: m.NodeInfo) -> set[str]:
 
 def _release(info: ReleaseInfo) -> dict[str, Any]:
     release = info.release
+    origin = ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items() if key not in _UNLISTED)
+    if is_mixed(release.origin):
+        origin += f"; {NOT_REPEATABLE}"
     return {
         "id": info.id,
         "name": release.name,
@@ -161,6 +165,5 @@ def _release(info: ReleaseInfo) -> dict[str, Any]:
         "added_unix_s": info.added_unix_s,
         "current": info.current,
         "licence": release.licence,
-        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items() if key not in _UNLISTED)
-        + f"; {NOT_REPEATABLE}" * is_mixed(release.origin),
+        "origin": origin,
     }

@@ -17,12 +17,16 @@ def without_reasoning(example: Example, tokenizer: Tokenizer, template: str) -> 
     for start, end in example.answers():
         prompt_end = decoded(tokenizer, example.tokens[max(0, start - _PROMPT_END_TOKENS) : start])
         if markers := reasoning_markers(template, prompt_end):
-            parser, text, reasoned = OutputParser(OutputFormat(reasoning=markers)), tokenizer.stream(), False
+            parser = OutputParser(OutputFormat(reasoning=markers))
+            text = tokenizer.stream()
+            reasoned = False
             first = start  # The token with the first byte of the next character.
             for place in range(start, end):
-                if parser.push(characters := text.push(example.tokens[place])).content:
+                characters = text.push(example.tokens[place])
+                if parser.push(characters).content:
                     mask[start:first] = [not reasoned] * (first - start)
                     break
                 reasoned = reasoned or parser.reasoning
-                first = place + 1 if characters else first
+                if characters:
+                    first = place + 1
     return Example(tokens=example.tokens, mask=tuple(mask))

@@ -62,7 +62,9 @@ async def evaluate(client: Requests, toolkit: Toolkit, options: EvalOptions) -> 
             read[_reading(target.model)] = await read_data(
                 client, toolkit, options.data, target.model, columns=options.columns or {}, row_length=row_length
             )
-    if isinstance(data := options.data, ChatSplits) and (dropped := {n for one in read.values() for n in one.dropped}):
+    data = options.data
+    dropped = {name for one in read.values() for name in one.dropped}
+    if isinstance(data, ChatSplits) and dropped:
         # What one model cannot read is left out for all, so that they are scored on the same examples.
         common = replace(data, train={name: one for name, one in data.train.items() if name not in dropped})
         return await evaluate(client, toolkit, replace(options, data=common))

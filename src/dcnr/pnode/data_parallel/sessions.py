@@ -84,7 +84,8 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         else:
             contributor.fit(self.memory.free_bytes())
             wanted = contributor.reserved_bytes - self.memory.free_bytes(contributor.packed)
-            missing = max(wanted - contributor.network.int8_base * self.memory.replicas.spare_bytes(), 0)
+            spare = self.memory.replicas.spare_bytes() if contributor.network.int8_base else 0
+            missing = max(wanted - spare, 0)
             reason = "" if contributor.updates else away
             reason = reason or self.forbids(contributor.record.network, contributor.record.dataset)
             if not reason and not contributor.updates:

@@ -22,6 +22,9 @@ from dcnr.protocol import messages as m
 from dcnr.session.memory import hosted_bytes
 from dcnr.session.shards import exchanged_bytes, trained_values
 
+_STATE_COPIES = 4
+"""Most copies of a VNode's state in the home: a checkpoint, a peer snapshot, and the successor of each."""
+
 
 class Host(Assignment):
     """Hosts one session's VNodes on this PNode. Subclasses set ``loading`` and ``snapshots``, and extend the methods."""
@@ -69,8 +72,9 @@ class Host(Assignment):
             self.network, vnodes, optimizer=optimizer.kind, momentum=optimizer.momentum, delay=self.recipe.delay
         )
         if tickets.contributed:
-            return 4 * states + exchanged_bytes(trained_values(self.network))
-        return 4 * states + self.receipts.wanted * self.limits.retained_bytes
+            return _STATE_COPIES * states + exchanged_bytes(trained_values(self.network))
+        retained = self.limits.retained_bytes if self.receipts.wanted else 0
+        return _STATE_COPIES * states + retained
 
     def fit(self, available_bytes: int) -> None:
         """Lets the host adjust ``reserved_bytes`` to the available memory, before the ticket is accepted."""

@@ -42,7 +42,7 @@ class _Reservation:
 
     needs: InferenceMemory
     message: m.ServeModel
-    """The order of the replica for which the process was sized."""
+    """The command that started the replica for which the process was sized."""
     base: str
     """Id of the GGUF base by which further replicas find the process; '' = it is not shared."""
     packed: PackedFile | None
@@ -62,7 +62,7 @@ class _LocalReplica:
     memory: _Reservation | None = None
     """The memory of the replica's process; ``None`` = the replica has failed."""
     adapter_bytes: int = 0
-    """The memory that the replica has reserved in addition."""
+    """The memory that the replica has reserved for its LoRA adapter."""
     resizing: bool = False
     """Whether the replica finishes its requests, to start again with a KV cache of another size."""
     status: Served
@@ -93,7 +93,9 @@ class _LocalReplica:
     def state(self) -> str:
         if self.failed:
             return self.status.state
-        return "ending" if self.ending else "loading" if self.resizing else self.status.state
+        if self.ending:
+            return "ending"
+        return "loading" if self.resizing else self.status.state
 
 
 class LocalReplicas:
@@ -329,7 +331,8 @@ class LocalReplicas:
         packed, spare = (memory.packed, 0) if is_new else (None, self._spare_bytes(memory))
         if least + own_bytes > hosts.free_bytes(packed) + spare and hosts.contributors is not None:
             hosts.contributors.make_room()
-        if least + own_bytes > max((free := hosts.free_bytes(packed)) + spare, 0):
+        free = hosts.free_bytes(packed)
+        if least + own_bytes > max(free + spare, 0):
             return f"{_NO_MEMORY} {mb(least + own_bytes)}, and {mb(free + spare)} are free"
         if is_new:
             headroom = hosts.headroom_bytes() if hosts.trains_int8() else 0
@@ -420,7 +423,7 @@ class LocalReplicas:
         self._announce()
 
     def _free(self, model: _LocalReplica) -> None:
-        """Releases a replica's adapter, and with the last replica of a process that one's memory."""
+        """Releases the memory of a replica's adapter, and that of its process if no other replica uses it."""
         memory, model.memory = model.memory, None
         last_bytes = 0 if memory is None or self._sharing(memory) else memory.reserved_bytes
         self._hosts.serving_bytes -= model.adapter_bytes + last_bytes

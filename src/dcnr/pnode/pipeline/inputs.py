@@ -81,7 +81,9 @@ class InputFetcher:
         }
         costs = [definition.costs[c] for segment in host.segments.values() for c in segment.costs]
         needed |= {cost.target for cost in costs}
-        given = {t.column for t in message.inline} or {c for rows in message.rows[:1] for c in rows.columns}
+        given = {t.column for t in message.inline}
+        if not given and message.rows:
+            given = set(message.rows[0].columns)
         if missing := sorted(needed - given):
             return f"missing values of {', '.join(missing)}"
         if uncounted := sorted({cost.node_id for cost in costs} - {c.vnode for c in message.valid_targets}):

@@ -48,9 +48,8 @@ class ClientTunnels(Tunnels):
             await self._ask([self._address])
         if orchestrator and not self._address_of(orchestrator):
             status = await self._status()
-            await self._ask(
-                [*status.others, *(each for one in status.standbys[status.is_standby :] for each in one.direct)]
-            )
+            standbys = status.standbys[1:] if status.is_standby else status.standbys  # A standby lists itself first.
+            await self._ask([*status.others, *(each for one in standbys for each in one.direct)])
         return await super().target(address)
 
     def _address_of(self, orchestrator: PeerId) -> str:

@@ -130,7 +130,8 @@ class Security:
 
     def peer_at(self, address: str) -> PeerId | None:
         """The peer that has last proven itself at an address; ``None`` = nobody has since it failed."""
-        return None if (pin := self._pins.get(address)) is None else pin.record.peer
+        pin = self._pins.get(address)
+        return None if pin is None else pin.record.peer
 
     def is_orchestrator(self, address: str) -> bool:
         """Whether the peer at an address has proven the key of an orchestrator, and not only that of a standby."""

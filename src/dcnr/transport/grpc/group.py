@@ -41,7 +41,7 @@ _CHANNEL = [
 _PORTABLE = "dcnr-portable"
 """Key in the trailing metadata of a leader's refusal, which is 1 if its group computes with the portable kernels."""
 _INT8_BASE = "dcnr-int8-base"
-"""Key in the same metadata, which is 1 if the leader would accept the machine with the numeric class of an int8 base."""
+"""gRPC metadata key whose value is 1 if the leader would accept the machine with the numeric class of an int8 base."""
 
 
 class GroupRefused(Refused):
@@ -143,7 +143,9 @@ class Leader:
                 "the leader with --portable"
             )
         # A machine without kernels takes part in sessions on a float32 base, and no group machine serves.
-        optional = LORA_INT8, GGUF_FORMAT.feature, *[PORTABLE] * int8_base
+        optional = [LORA_INT8, GGUF_FORMAT.feature]
+        if int8_base:
+            optional.append(PORTABLE)
         if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features, *optional}:
             return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
         if min(offer.memory_bytes, offer.threads) < 1 or not offer.gflops > 0:

@@ -31,6 +31,12 @@ _COMPARED = 256
 _TOLERANCES = {"float32": (1e-3, 0.9), "int8": (0.25, 0.5)}
 """Largest relative error of hidden states and logits, and the share of the positions that must be within it. Where two experts nearly
 tie, rounding changes a token's choice: rarely in float32, and often in int8."""
+_TOKEN_STRIDE = 7919
+"""A prime that spreads the input of a model without a tokenizer over its vocabulary."""
+_NAN_ERROR = 1e30
+"""The error that is reported in place of NaN, which would pass a comparison with the tolerance."""
+_LEAST_STD = 1e-30
+"""Lower bound of a standard deviation by which an error is divided."""
 _PROSE = "".join(topics[name] for name in ("objects", "naming", "exceptions", "types"))
 """English text that every Python has: a part of its documentation."""
 _TEXTS = (
@@ -55,7 +61,7 @@ def compare(folder: Path, model: Folder, backend: Backend, progress: Progress) -
     transformers.logging.set_verbosity_error()
     network, results = analyse(model.definition), dict.fromkeys(("tokenizer", "chat_template"))
     length, vocabulary = network.vnodes[network.results[0].node_id].outputs[0].shape
-    tokens = [position * 7919 % vocabulary for position in range(length)]
+    tokens = [position * _TOKEN_STRIDE % vocabulary for position in range(length)]
     if tokenizer := model.tokenizer and load_tokenizer(model.tokenizer):
         tokens = (tokenizer.encode_prompt(_PROSE, begins=True) * length)[:length]
     kept = torch.linspace(0, length - 1, min(length, _COMPARED)).round().long()
@@ -82,8 +88,8 @@ def _deviation(path: str, states: Iterable[Tensor], expected: Sequence[Tensor], 
     names = ("embedding", *(f"block {number}" for number in range(len(expected) - 2)), "logits")
     for name, ours, theirs in zip(names, states, expected, strict=True):
         # Standard deviations, because a constant that is added to all logits means nothing.
-        relative = (ours - theirs).std(-1) / theirs.std(-1).clamp(min=1e-30)
-        errors[name] = relative.nan_to_num(1e30).quantile(share).item()
+        relative = (ours - theirs).std(-1) / theirs.std(-1).clamp(min=_LEAST_STD)
+        errors[name] = relative.nan_to_num(_NAN_ERROR).quantile(share).item()
         progress(path, len(errors), len(expected))
     first = next((name for name, error in errors.items() if error > tolerance), None)
     logprobs = ((p.log_softmax(0), q.log_softmax(0)) for p, q in zip(ours, theirs, strict=True))
@@ -93,8 +99,8 @@ def _deviation(path: str, states: Iterable[Tensor], expected: Sequence[Tensor], 
         "first_deviation": first,
         "tolerance": tolerance,
         "relative_errors": errors,
-        "max_logit_error": (ours - theirs).abs_().max().nan_to_num(1e30).item(),
-        "kl_divergence": torch.stack(divergences).mean().nan_to_num(1e30).clamp(min=0).item(),
+        "max_logit_error": (ours - theirs).abs_().max().nan_to_num(_NAN_ERROR).item(),
+        "kl_divergence": torch.stack(divergences).mean().nan_to_num(_NAN_ERROR).clamp(min=0).item(),
         "top1_agreement": (ours.argmax(-1) == theirs.argmax(-1)).float().mean().item(),
     }
 

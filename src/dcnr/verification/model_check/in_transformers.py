@@ -54,9 +54,8 @@ def _lazy_model(folder: Path) -> Any:
     for name, meta in state.items():
         owner, _, last = name.rpartition(".")
         module = model.get_submodule(owner)
-        (module._buffers if last in module._buffers else module._parameters)[last] = LazyWeight(
-            meta, partial(load, name)
-        )
+        tensors = module._buffers if last in module._buffers else module._parameters
+        tensors[last] = LazyWeight(meta, partial(load, name))
     return model.eval()
 
 
@@ -74,11 +73,13 @@ def _loader(model: Any, folder: Path) -> Callable[[str], Tensor]:
 
     @lru_cache(maxsize=2)  # The experts of a block read their two tensors in turns.
     def load(name: str) -> Tensor:
-        if not (found := sources[name] or sources[model.all_tied_weights_keys.get(name)]):
+        found = sources[name] or sources[model.all_tied_weights_keys.get(name)]
+        if not found:
             raise InvalidData(f"transformers finds no tensor for its weight {name}")
-        if found[0][1] is None:
-            return as_tensor(stored[found[0][0]].read())
-        converter: Any = deepcopy(next(rule for rule in converters if found[0][1] in rule.source_patterns))
+        first_key, first_pattern = found[0]
+        if first_pattern is None:
+            return as_tensor(stored[first_key].read())
+        converter: Any = deepcopy(next(rule for rule in converters if first_pattern in rule.source_patterns))
         for key, pattern in found:
             converter.add_tensor(name, key, pattern, as_tensor(stored[key].read()))
         converted: Tensor = converter.convert(name, model=model, config=model.config)[name]
