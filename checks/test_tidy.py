@@ -22,6 +22,7 @@ EXITS = ("sys.exit", "exit", "quit", "os._exit", "logging.basicConfig", "structl
 PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute", "dcnr.workers", "dcnr.platform")
 READS_ENVIRONMENT = {
     "dcnr.runtime.supervisor": "it hands its own environment on to its children",
+    "dcnr.data.remote.opening": "the variables of S3 are those of all its clients",
     "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
 }
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")

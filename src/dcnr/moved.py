@@ -76,6 +76,7 @@ MOVED = {
     "dcnr.session.recipe": "dcnr.training.recipe",
     "dcnr.session.rows": "dcnr.training.rows",
     "dcnr.session.state_format": "dcnr.model.state_format",
+    "dcnr.system.memory": "dcnr.platform.available_memory",
     "dcnr.wiring": "dcnr.roles.client",
 }
 """Former name of a module or package, to its current name. Submodules follow their package, unless they have an entry."""

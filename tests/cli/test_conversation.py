@@ -10,8 +10,8 @@ import pytest
 
 from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.cli.show.conversing import Terminal
-from dcnr.client.blocking import LoopThread
 from dcnr.errors import UsageError
+from dcnr.platform.loop_thread import LoopThread
 from tests.gateway.serving import Model, Network
 
 

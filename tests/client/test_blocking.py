@@ -14,8 +14,8 @@ from contextlib import closing, contextmanager, suppress
 import grpc
 import pytest
 
-from dcnr.client.blocking import LoopThread
 from dcnr.errors import UsageError
+from dcnr.platform.loop_thread import LoopThread
 
 IDLE = grpc.ChannelConnectivity.IDLE
 

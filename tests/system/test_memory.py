@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dcnr.system.memory import available_bytes
+from dcnr.platform.available_memory import available_bytes
 
 MIB = 1 << 20
 V1 = ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file")

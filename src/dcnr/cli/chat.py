@@ -21,7 +21,8 @@ from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import ChatSettings, Conversation
-    from dcnr.client.blocking import Client, LoopThread
+    from dcnr.client.blocking import Client
+    from dcnr.platform.loop_thread import LoopThread
 
 DEFAULT = "Qwen/Qwen3-0.6B"
 """Default chat model: Apache 2.0, not gated, more than 100 languages, and small enough for a CPU with 8 GB of memory."""
@@ -101,8 +102,8 @@ def running_network(given: str | None, purpose: str) -> Iterator[str]:
     if address:
         yield address
         return
+    from dcnr.platform.available_memory import available_bytes
     from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.system.memory import available_bytes
 
     warn(f"no network is running on this machine: starting one for {purpose}")
     home = state_folder() / "up"
@@ -122,8 +123,8 @@ def default_model(net: Client) -> str:
 @contextmanager
 def _conversation(address: str, target: str, settings: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
     from dcnr.cli.conversation import Conversation
-    from dcnr.client.blocking import LoopThread
     from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+    from dcnr.platform.loop_thread import LoopThread
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 

@@ -93,7 +93,7 @@ def join(
     for later starts. `dcnr limits` sets further limits, also while it runs.
     """
     from dcnr.membership.names import check_machine_name
-    from dcnr.roles.capabilities import usable_cores
+    from dcnr.platform.cores import usable_cores
     from dcnr.roles.group import MEMBER_OPTIONS, run_member
     from dcnr.roles.pnode import run_pnode
     from dcnr.system import settings

@@ -5,17 +5,10 @@ It runs an event loop in a separate thread, so it also works in notebooks.
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import inspect
-import os
-import queue
-import sys
-import threading
-import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.losses import Losses
@@ -23,10 +16,9 @@ from dcnr.client.ports import Toolkit
 from dcnr.client.progress import session_bar
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
-from dcnr.errors import UsageError
 from dcnr.ids import SessionId, VNodeId
 from dcnr.model.graph import Definition
-from dcnr.platform import processes
+from dcnr.platform.loop_thread import LoopThread
 from dcnr.protocol.messages import RowsRef
 from dcnr.session.events import SessionEvent
 
@@ -36,146 +28,6 @@ if TYPE_CHECKING:
 A = TypeVar("A", covariant=True)
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """The loop's exception handler. It ignores gRPC's failure to deliver the result of a call that was canceled when its client was closed,
-    which can surface in any loop of the process."""
-    if not (isinstance(context.get("exception"), RuntimeError) and "PollerCompletionQueue" in context["message"]):
-        loop.default_exception_handler(context)
-
-
-class _Call(Generic[T]):
-    """A coroutine that runs on an event loop while another thread waits for it.
-
-    The threads share only a ``SimpleQueue``, which Ctrl-C cannot leave locked. It can do that to the future of
-    ``run_coroutine_threadsafe``, on which the loop then blocks for ever.
-    """
-
-    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
-        self._work = work
-        self._task: asyncio.Task[T] | None = None
-        self._outcome: queue.SimpleQueue[concurrent.futures.Future[T]] = queue.SimpleQueue()
-
-    def start(self) -> None:
-        self._task = asyncio.create_task(self._work)
-        self._task.add_done_callback(self._hand_over)
-
-    def cancel(self) -> None:
-        if self._task is None:
-            self._work.close()
-        else:
-            self._task.cancel()
-
-    def _hand_over(self, task: asyncio.Task[T]) -> None:
-        self._task = None  # Freeing a task runs a callback, which would swallow a Ctrl-C in the waiting thread.
-        outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
-        if task.cancelled():
-            outcome.cancel()
-        elif task.exception() is not None:
-            outcome.set_exception(task.exception())
-        else:
-            outcome.set_result(task.result())
-        self._outcome.put(outcome)
-
-    def result(self) -> T:
-        """Waits for the coroutine's result. Only this method is called outside of the loop."""
-        while True:
-            try:
-                outcome = self._outcome.get(timeout=processes.WAIT_SLICE_S)
-            except queue.Empty:
-                continue
-            return outcome.result()
-
-
-class LoopThread:
-    """An event loop in a separate thread. Raises :class:`UsageError` in a process that was forked while one was running: neither threads
-    nor gRPC work there, and every call would wait for ever."""
-
-    _all: ClassVar[weakref.WeakSet[LoopThread]] = weakref.WeakSet()
-
-    def __init__(self) -> None:
-        for other in list(self._all):
-            other.check_process()
-        self._process = os.getpid()
-        self._all.add(self)
-        self._loop = asyncio.new_event_loop()
-        self._loop.set_exception_handler(_handle_exception)
-        self._thread = threading.Thread(target=self._loop.run_forever, name="dcnr-client", daemon=True)
-        self._thread.start()
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run ``work`` on the loop and wait for it; interrupting the wait cancels it. Raises :class:`UsageError` if the client is closed."""
-        try:
-            self.check_process()
-        except UsageError:
-            work.close()
-            raise
-        if self._loop.is_closed():
-            work.close()
-            raise UsageError("this client is closed: connect again")
-        call = _Call(work)
-        try:
-            self._loop.call_soon_threadsafe(call.start)
-            return call.result()
-        except BaseException:
-            if not self._loop.is_closed():
-                self._loop.call_soon_threadsafe(call.cancel)
-            raise
-
-    def check_process(self) -> None:
-        """Raises :class:`UsageError` if this loop was running when the process was forked."""
-        if self._process != os.getpid() and not self._loop.is_closed():
-            raise UsageError(
-                "this process was forked while a client of DCNR was open, so none works here: close clients before that, or start "
-                "processes with multiprocessing.get_context('spawn')"
-            )
-
-    def iterate(self, items: AsyncIterator[T]) -> Generator[T]:
-        """Turn an asynchronous iterator into a blocking generator, by fetching each item on this thread's event loop."""
-        end = object()
-        asking: asyncio.Task[Any] | None = None
-
-        async def following() -> T | object:
-            nonlocal asking
-            asking = asyncio.current_task()
-            return await anext(items, end)
-
-        async def close() -> None:
-            if asking is not None and not asking.done():
-                await asyncio.wait({asking})  # It was cancelled, but has not ended yet.
-            closing = getattr(items, "aclose", None)
-            if closing is not None:
-                await closing()
-
-        try:
-            while (item := self.run(following())) is not end:
-                yield item  # type: ignore[misc]
-        finally:
-            # If the client is already closed, there is nothing to close. On the loop's own thread (where the garbage
-            # collector may run this) and at the end of the program, waiting for the loop would never end.
-            if sys.is_finalizing() or self._loop.is_closed():
-                pass
-            elif threading.current_thread() is self._thread:
-                self._loop.create_task(close())
-            else:
-                self.run(close())
-
-    def stop(self) -> None:
-        """Cancel all tasks on the loop, then end the loop and its thread."""
-        if self._loop.is_closed():
-            return
-        self.run(self._cancel_others())
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
-
-    async def _cancel_others(self) -> None:
-        others = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
-        await self._loop.shutdown_asyncgens()
 
 
 class Blocking(Generic[A]):

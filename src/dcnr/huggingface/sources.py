@@ -9,10 +9,12 @@ from pathlib import Path
 from dcnr.errors import UnknownName, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
+from dcnr.huggingface.adapters import AdapterFolder, is_adapter, read_adapter
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf.ollama_store import in_ollama, ollama_manifests
 from dcnr.huggingface.gguf.sources import GgufSource, is_gguf_file, on_disk, on_hub
 from dcnr.huggingface.gguf.variants import LATEST, choice_remarks, is_gguf_name, model_files
+from dcnr.huggingface.importing import Folder, read_definition, read_pretrained
 from dcnr.huggingface.small_files import file_in
 
 Source = Path | hub.OnHub | GgufSource
@@ -39,6 +41,20 @@ def locate(source: str | Path, revision: str = "", *, only_gguf: bool = False) -
 def resolved(where: Path | GgufSource | tuple[str, str]) -> Source:
     """Asks the hub about a model that :func:`locate` did not find on this machine. Raises as :func:`dcnr.huggingface.hub.find`."""
     return hub_source(*where) if isinstance(where, tuple) else where
+
+
+def read_folder(
+    found: Path | hub.OnHub, context: int | None, on_progress: hub.Progress | None
+) -> Folder | AdapterFolder:
+    """Reads a ``transformers`` model or a ``peft`` adapter, after a download if it is on the hub. Raises as ``dcnr.pretrained``."""
+    if is_adapter(found, context):
+        if isinstance(found, Path):
+            return read_adapter(found)
+        return read_adapter(hub.download(found, on_progress), origin=found.origin)
+    if isinstance(found, Path):
+        return read_pretrained(found, context=context)
+    read_definition(hub.describe(found), context=context)  # What is not supported need not be downloaded.
+    return read_pretrained(hub.download(found, on_progress), context=context, origin=found.origin)
 
 
 def is_published(text: str) -> bool:

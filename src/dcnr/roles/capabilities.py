@@ -6,13 +6,13 @@ import logging
 import os
 import platform
 import socket
-import sys
 
 from dcnr.compute.environment import measure_kernels, variables
 from dcnr.compute.speed import numpy_gflops
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
 from dcnr.installation import has_torch, torch_command
+from dcnr.platform.cores import physical_cores
 from dcnr.protocol.messages import Capabilities
 
 logger = logging.getLogger("dcnr.roles.pnode")
@@ -22,22 +22,15 @@ SERVING_THREADS = 1, 2, 4, 8
 responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
 
 
-def usable_cores() -> int:
-    """Returns the number of logical cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-
-
 def serving_threads(most: int) -> int:
-    """Returns the largest of :data:`SERVING_THREADS` up to ``most``; 0 = up to the physical cores, since matmuls gain nothing from SMT."""
-    import psutil
-
-    most = most or min(usable_cores(), psutil.cpu_count(logical=False) or usable_cores())
+    """Returns the largest of :data:`SERVING_THREADS` up to ``most``; 0 = up to the physical cores."""
+    most = most or physical_cores()
     return max(threads for threads in SERVING_THREADS if threads <= max(most, 1))
 
 
 def default_memory_bytes() -> int:
     """Returns the memory that a PNode offers without a limit: half of what is available, or its share in a local network."""
-    from dcnr.system.memory import available_bytes
+    from dcnr.platform.available_memory import available_bytes
 
     return available_bytes() // max(2, int(os.environ.get("DCNR_PNODES_HERE", "1"))) - LIMITS.pnode_overhead_bytes
 

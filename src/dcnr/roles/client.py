@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import tempfile
 from array import array
@@ -129,10 +128,11 @@ def _prepare(
     # Load the tokenizers library only when data are added.
     from dcnr.data import text
     from dcnr.data.chat.fields import ADVICE
+    from dcnr.data.chat.record_lists import as_paths
     from dcnr.data.chat.records import is_chat
+    from dcnr.data.remote.opening import open_sources
     from dcnr.data.tables.prepare import prepare_columns, table_of
     from dcnr.data.tables.series import TableOptions
-    from dcnr.roles.process import open_sources
 
     if isinstance(source, ChatSplits):
         return _prepare_splits(source, reading, progress)
@@ -152,7 +152,7 @@ def _prepare(
     parts = {part: given if isinstance(given, str) else ",".join(given) for part, given in wanted.items()}
     # Options for plain text or for numbers say that the files are not meant as chats.
     may_be_chat = not reading.text_field and replace(choice, columns={}) == TableOptions()
-    with _as_paths(source) as given, open_sources(data_from).as_files(given, progress) as paths:
+    with as_paths(source) as given, open_sources(data_from).as_files(given, progress) as paths:
         files = text.data_files(paths.train)
         reading = replace(reading, name=reading.name or paths.name or text.default_name(given[0]))
         if not (may_be_chat and is_chat(files, parts)):
@@ -206,28 +206,6 @@ def _prepare_plain(
         held = prepare(held_files, tokenizer=path, split=0.0, files=held_files, hashes=hashes[1])
     both = with_validation(train, held)
     return _split_by_names(replace(both, understood={**both.understood, **shared_rows(*hashes, "document")}), paths)
-
-
-@contextmanager
-def _as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
-    """Yields the user's paths. A list of records is written to a temporary JSON Lines file, so that it is read like one."""
-    from dcnr.data.chat.json_values import as_json
-
-    given = [source] if isinstance(source, str | Path) else list(source)
-    if not given:
-        raise UsageError("data: found an empty list, expected files or records")
-    if all(isinstance(one, str | os.PathLike) for one in given):
-        yield given
-        return
-    with tempfile.TemporaryDirectory(prefix="dcnr-data-", ignore_cleanup_errors=True) as folder:
-        path = Path(folder) / "records.jsonl"
-        with path.open("w", encoding="utf-8", newline="\n") as file:
-            for number, record in enumerate(given):
-                try:
-                    file.write(f"{json.dumps(record, default=as_json)}\n")
-                except (TypeError, ValueError) as error:
-                    raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
-        yield [path]
 
 
 def _prepare_chats(

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.config import LIMITS
+from dcnr.data.remote.opening import open_sources
 from dcnr.data.remote.tables import RemoteTables
 from dcnr.dataservice.service import DataService
 from dcnr.errors import NotFound, Unavailable
@@ -25,10 +26,7 @@ from dcnr.roles import last_store
 from dcnr.roles.joining import found_or_find, has_charter, record_of
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
-from dcnr.roles.process import (
-    open_sources,
-    supervised,
-)
+from dcnr.roles.process import supervised
 from dcnr.roles.state import client_key
 from dcnr.runtime.ports import ClientCalls, EventSink, Store
 from dcnr.runtime.shared_store import SharedStore

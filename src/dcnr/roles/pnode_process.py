@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from dcnr.config import LIMITS
+from dcnr.data.remote.opening import open_sources
 from dcnr.dataservice.pacer import Pacer
 from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotStore
 from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused
@@ -45,7 +46,7 @@ from dcnr.roles.joining import Membership, presence
 from dcnr.roles.kernel_process import KernelProcess
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
-from dcnr.roles.process import announce_ready, end_process, listen_on, open_sources, seed_of, stop_on_signals
+from dcnr.roles.process import announce_ready, end_process, listen_on, seed_of, stop_on_signals
 from dcnr.roles.state import standby_home
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time

@@ -37,24 +37,15 @@ def pretrained(
     damaged files, and :class:`~dcnr.errors.UnknownName`, :class:`~dcnr.errors.Refused` or :class:`~dcnr.errors.Unavailable` if the hub
     does not give it.
     """
-    from dcnr.huggingface import hub, read_definition, read_pretrained
-    from dcnr.huggingface.adapters import is_adapter, read_adapter
     from dcnr.huggingface.gguf.sources import GgufSource
-    from dcnr.huggingface.sources import locate, resolved
+    from dcnr.huggingface.sources import locate, read_folder, resolved
 
     found = resolved(locate(source, revision))
     if isinstance(found, GgufSource):
         from dcnr.huggingface.gguf.importing import read_gguf
 
         return read_gguf(found, context=context).fetched(on_progress)
-    if is_adapter(found, context):
-        if isinstance(found, Path):
-            return read_adapter(found)
-        return read_adapter(hub.download(found, on_progress), origin=found.origin)
-    if isinstance(found, Path):
-        return read_pretrained(found, context=context)
-    read_definition(hub.describe(found), context=context)  # What is not supported need not be downloaded.
-    return read_pretrained(hub.download(found, on_progress), context=context, origin=found.origin)
+    return read_folder(found, context, on_progress)
 
 
 def save_pretrained(

@@ -12,11 +12,10 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
+from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.errors import AddressInUse
 from dcnr.platform import processes
 from dcnr.platform.children import command
@@ -24,8 +23,6 @@ from dcnr.protocol.messages import Descriptor
 from dcnr.roles.child import end_with_parent
 
 if TYPE_CHECKING:
-    from dcnr.data.remote.buckets import Buckets
-    from dcnr.data.remote.files import Sources
     from dcnr.runtime.driver import Driver
     from dcnr.runtime.ports import ClientCalls, DataService, EventSink, InferenceService, ObjectService
     from dcnr.system.home import HomeFolder
@@ -38,20 +35,6 @@ logger = logging.getLogger(__name__)
 
 
 _HANG_FACTOR = "DCNR_HANG_FACTOR"
-
-
-def open_sources(data_from: Sequence[str], only: bool = False, limits: Limits = LIMITS) -> Sources:
-    """Returns a reader of URIs with this process's S3 settings. ``data_from``: hosts that may be private; ``only``: allow no others."""
-    from dcnr.data.remote.addresses import Permission
-    from dcnr.data.remote.files import Sources
-
-    @cache
-    def buckets() -> Buckets:
-        from dcnr.data.remote.buckets import Buckets
-
-        return Buckets(os.environ, limits)
-
-    return Sources(Permission(hosts=frozenset(data_from), only=only), buckets, limits)
 
 
 def end_process(code: int) -> NoReturn:

@@ -149,8 +149,8 @@ def check_system(home: Path | None) -> Iterator[Check]:
 def check_machine() -> Check:
     import psutil
 
-    from dcnr.roles.capabilities import usable_cores
-    from dcnr.system.memory import available_bytes
+    from dcnr.platform.available_memory import available_bytes
+    from dcnr.platform.cores import usable_cores
 
     total, available = psutil.virtual_memory().total, available_bytes()
     few = available < 2 * LIMITS.pnode_overhead_bytes
@@ -273,8 +273,8 @@ def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
 
 def check_computing(minutes: float) -> Check:
     from dcnr.cli.doctor.computing import examine
-    from dcnr.roles.capabilities import usable_cores
-    from dcnr.system.memory import available_bytes
+    from dcnr.platform.available_memory import available_bytes
+    from dcnr.platform.cores import usable_cores
 
     report = examine(60 * minutes, usable_cores(), available_bytes())
     compared = f"{report.results:,} results and {size(report.memory_bytes)} of memory"

@@ -11,11 +11,11 @@ from rich.console import Console
 
 from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
-from dcnr.client.blocking import LoopThread
 from dcnr.completions.text_stream import TextChunk
 from dcnr.errors import DCNRError
 from dcnr.inference_types import LENGTH
 from dcnr.membership.names import invented
+from dcnr.platform.loop_thread import LoopThread
 from dcnr.platform.terminal import strip_controls
 
 STOPPED = "stopped"

@@ -12,7 +12,7 @@ from typing import Any
 from dcnr.devtools.bench.processes import peak_bytes, prepare_baseline, replies
 from dcnr.model.lora import LoRA
 from dcnr.platform.allocator import return_freed_memory
-from dcnr.system.memory import available_bytes
+from dcnr.platform.available_memory import available_bytes
 from dcnr.training.dataset import IGNORED_TARGET
 
 Example = tuple[Sequence[int], Sequence[bool]]

@@ -23,8 +23,8 @@ import psutil
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, train_gpt
 from dcnr.errors import Unavailable
 from dcnr.platform import processes
+from dcnr.platform.cores import usable_cores
 from dcnr.pnode.limits import BUSY_S
-from dcnr.roles.capabilities import usable_cores
 from dcnr.system import settings
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
