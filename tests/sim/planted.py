@@ -635,8 +635,8 @@ PLANTED = (
     _bug(
         "PNodes that name a successor of the store are not believed",
         "dcnr.orchestrator.ownership.succession",
-        "in statements[:1]:",
-        "in ():",
+        "if not statements:",
+        "if True:",
         "OneHistory",
         occasion=None,
     ),
@@ -667,8 +667,8 @@ PLANTED = (
     _bug(
         "two standbys that have taken over both go on",
         "dcnr.orchestrator.ownership.succession",
-        "and signer is not None",
-        "and signer is not None and not community.charters.fork",
+        "or signer is None:\n            return\n        if version",
+        "or signer is None or community.charters.fork:\n            return\n        if version",
         "OneStore",
         occasion=STANDBYS,
     ),

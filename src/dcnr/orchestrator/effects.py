@@ -214,7 +214,7 @@ class Effects:
 
     def cancel_timers(self, session: SessionId) -> None:
         """Cancels the timers that name ``session``."""
-        self._timers = [timer for timer in self._timers if timer[3] != session]
+        self._timers = [(due, number, then, named) for due, number, then, named in self._timers if named != session]
         heapq.heapify(self._timers)
 
     def run_timers(self) -> None:

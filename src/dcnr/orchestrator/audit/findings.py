@@ -180,7 +180,8 @@ class AuditFindings:
         host from ``step`` on: then the host is distrusted, but not accused. Or the states before the steps were lost: then the session rolls
         back to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
-        if not is_trusted(peer) and (by := contradicts(audit.claims, audit.outcomes, is_trusted)):
+        by = contradicts(audit.claims, audit.outcomes, is_trusted)
+        if by and not is_trusted(peer):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
             self._auditors.distrust(peer, self._context.id)
             return replace(self.proven(interval, peer, step, reason), peer=PeerId(""))

@@ -127,7 +127,9 @@ class WeightBroadcast:
         if receiver.pausing:
             return
         missing = [shard for shard in receiver.wanted if peer not in shard.holders]
-        for shard in missing[:1] if receiver.failing else missing:
+        if receiver.failing:
+            missing = missing[:1]
+        for shard in missing:
             if peer in shard.waiting or shard in receiver.getting:
                 continue
             if not shard.waiting:

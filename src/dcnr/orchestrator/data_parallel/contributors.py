@@ -98,7 +98,8 @@ def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
         return NO_TORCH
     if not offered.contributing_class and not offered.portable_class:
         return "it cannot compute complete models, or is too old"
-    if class_of(session, node) or session.network.int8_base:  # There, another class means an older version.
+    # With an int8 base, another numeric class means an older version.
+    if class_of(session, node) or session.network.int8_base:
         return missing_software(session, node)
     return _other_class(session, offered)
 
@@ -110,8 +111,8 @@ def _other_class(session: TrainingView, offered: m.Capabilities) -> str:
     portable = any(each.portable_class == numeric_class for each in updaters)
     own = (offered.portable_class if portable else "") or offered.contributing_class
     text = f"its bits would differ: its numeric class is {own[:8]}, that of the session {numeric_class[:8]}"
-    needed = [each for one in updaters[:1] for each in one.libraries[:2] if _is_requirement(each)]
-    needed = [each for each in needed if each not in offered.libraries]
+    libraries = updaters[0].libraries[:2] if updaters else ()
+    needed = [each for each in libraries if _is_requirement(each) and each not in offered.libraries]
     if system := other_system(session, offered):
         text = system
     elif portable and not offered.libraries:

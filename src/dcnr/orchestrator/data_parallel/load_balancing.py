@@ -30,6 +30,8 @@ SPLIT_SUM_S, SPLIT_SUM_UPLOADS = 30.0, 10.0
 """Least time for which such a sum is computed, in seconds and in times for its upload: each costs an upload and a pause of the threads."""
 MICROBATCH_SECONDS = 1e-6, 1e6
 """Bounds to which a contributor's reported seconds per microbatch are clamped."""
+_GFLOPS_LEAST, _GFLOPS_MOST = 1e-6, 1e9
+"""Bounds of a plausible speed, in GFLOP/s. A PNode's announcement outside them is ignored."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -89,7 +91,7 @@ def microbatch_gflops(network: Network, offered: Capabilities, numeric_class: st
     that cannot be true."""
     gflops = offered_classes(offer_for(network, offered))[numeric_class]
     lanes = 1 if network.int8_base else offered.threads
-    return gflops / lanes if 1e-6 < gflops < 1e9 and lanes > 0 else 1.0
+    return gflops / lanes if _GFLOPS_LEAST < gflops < _GFLOPS_MOST and lanes > 0 else 1.0
 
 
 def _expect(speeds: Collection[Throughput]) -> None:
@@ -270,7 +272,8 @@ def _repeat(
     """Straggler mitigation: let idle contributors speculatively compute the microbatches that others are late with, or would deliver later."""
     repeated: set[int] = set()
     for peer, workload in assignment.workloads.items():
-        if not speeds[peer].overdue(assignment.size_of(workload.speculative()), now):  # Else that one may hang, too.
+        # A contributor that is late with its speculative work may hang too, so others may repeat that work again.
+        if not speeds[peer].overdue(assignment.size_of(workload.speculative()), now):
             repeated.update(workload.repeated)
     late = []
     for peer, workload in assignment.workloads.items():

@@ -113,8 +113,10 @@ class DataParallelStep:
             for peer in list(self._assignment.changed):
                 self._send_work(peer)
             # The updaters take the optimizer step when they hold the gradient of every microbatch exactly once.
-            if (summands := self._reduced()) is not None and (loss := self._steps.loss_so_far(self.step)) is not None:
-                self._updates.request(self.step, summands, loss=loss)
+            if (summands := self._reduced()) is not None:
+                loss = self._steps.loss_so_far(self.step)
+                if loss is not None:
+                    self._updates.request(self.step, summands, loss=loss)
         # The updaters have published the new weights, or the step is discarded.
         self._audit.end()
         for peer, workload in self._assignment.workloads.items():
@@ -277,7 +279,8 @@ class DataParallelStep:
         text = f"it has computed {added} microbatches of step {self.step}, and has {more} more"
         if not added and not more and (upload_s := self._contributors[peer].throughput.upload_s) >= 1:
             text += f"; its uplink would need {upload_s:.0f} s for a sum of gradients"
-            text += ", too long beside faster machines while machines often leave" * (peer in self._spared)
+            if peer in self._spared:
+                text += ", too long beside faster machines while machines often leave"
         return text
 
     def lacking(self, updater: PeerId) -> int:

@@ -31,6 +31,8 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 
 AUDITORS_MOST = 4
 """Number of auditors after whose disagreement an audit ends without a result."""
+_SESSION_ID_DIGITS = 32
+"""Digits of a response's id that stand for a session's id in the ledger."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,8 +118,10 @@ class ResponseAudits:
         response, results = await self._verified(receipts[0]), dict[PeerId, Resampled]()
         for signed in receipts[1 : 1 + AUDITORS_MOST]:
             auditor = (await self._verified(signed)).peer
+            if auditor == response.peer:
+                continue
             reply = m.AnswerAudited(answer=response.id, receipt=(signed,))
-            if auditor != response.peer and (result := self._check_reply(response, auditor, reply)) is not None:
+            if (result := self._check_reply(response, auditor, reply)) is not None:
                 results[auditor] = result
         trusted = [auditor for auditor in results if await certifies(auditor)]
         same_model = weights.id[:FINGERPRINT_DIGITS] == response.serving[:FINGERPRINT_DIGITS]
@@ -292,7 +296,7 @@ def _differing(response: ResponseReceipt, results: Iterable[Resampled]) -> tuple
 
 def _session_of(response: ResponseReceipt) -> SessionId:
     """Returns the id under which the ledger records the audit of a response."""
-    return SessionId(f"{SERVING}{response.id[:32]}")
+    return SessionId(f"{SERVING}{response.id[:_SESSION_ID_DIGITS]}")
 
 
 def _serves(node: Node, response: ResponseReceipt) -> bool:

@@ -41,7 +41,7 @@ class ModelVersion:
     _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
 
     def in_precision(self, precision: str) -> ModelVersion:
-        """The same weights in another precision. The result is kept, with its needs."""
+        """Returns this model version in another precision. The result is cached, and so are the needs of its replicas."""
         if precision != self.precision and precision not in self._precisions:
             self._precisions[precision] = replace(self, precision=precision)
         return self._precisions.get(precision, self)

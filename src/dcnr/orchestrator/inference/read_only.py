@@ -26,6 +26,8 @@ from dcnr.training.recipe import PORTABLE
 
 RESULT = -1
 """Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""
+_RENEWALS_PER_TTL = 3
+"""How often a busy placement renews its tickets within their time to live, so that one late renewal does not lose them."""
 
 
 @dataclass(slots=True)
@@ -287,7 +289,10 @@ class ReadOnlyPlacement(ABC):
     def renew(self) -> None:
         """Repeats the newest open microbatch now and then, so that hosts keep their tickets while a download or a forward pass takes longer than
         their time to live. A host that has dropped its ticket refuses it. A middle stage, which has none, gets its ticket again."""
-        if not self.waiting or self.effects.now - self._renewed_at < self.effects.limits.serving_ttl_s / 3:
+        if (
+            not self.waiting
+            or self.effects.now - self._renewed_at < self.effects.limits.serving_ttl_s / _RENEWALS_PER_TTL
+        ):
             return
         self._renewed_at = self.effects.now
         for peer in sorted(self.hosts):

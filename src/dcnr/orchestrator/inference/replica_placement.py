@@ -138,7 +138,9 @@ def choose_pnode(
         return min(fit, key=lambda one: one[0])[1]
     if not obstacles:
         return "no other PNode is connected" if without else "no PNode is connected"
-    return "; ".join(f"{count} PNode{'s' * (count > 1)}: {obstacle}" for obstacle, count in sorted(obstacles.items()))
+    return "; ".join(
+        f"{count} PNode{'s' if count > 1 else ''}: {obstacle}" for obstacle, count in sorted(obstacles.items())
+    )
 
 
 def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = True) -> str:
@@ -172,7 +174,9 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
         return "finishing its last requests of this model before it begins again"
     held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
     free = need.free_on(node, effects) + held
-    size_bytes = need.size_bytes + need.older_extra_bytes * (PAGED_KV_CACHE not in node.capabilities.features)
+    size_bytes = need.size_bytes
+    if PAGED_KV_CACHE not in node.capabilities.features:
+        size_bytes += need.older_extra_bytes
     if free < size_bytes:
         return f"less memory than the {mb(size_bytes)} that the model needs for inference"
     return ""

@@ -105,7 +105,8 @@ class ReplicaSet:
         self._needed_at = self._compared_at = self.effects.now
         if (session := self.weights.source.session) is not None:
             session.commits.held.append(self.weights.step)
-        if (former := self.former.get(self.weights.need.model)) is not None and former.running:
+        former = self.former.get(self.weights.need.model)
+        if former is not None and former.running:
             self._resume(former)
 
     def _resume(self, former: FormerSplit) -> None:
@@ -335,12 +336,14 @@ class ReplicaSet:
         if isinstance(candidate, Node):
             return candidate
         omitted = failed | {host: "" for replica in self.replicas.values() for host in replica.hosts}
-        if (not self.replicas or self.batch_replicas) and (
-            split := self._split_like_others(omitted)
-            or self._split_as_before(omitted)
-            or divide(self.weights.layout, need, effects, omitted)
-        ):
-            return split
+        if not self.replicas or self.batch_replicas:
+            split = (
+                self._split_like_others(omitted)
+                or self._split_as_before(omitted)
+                or divide(self.weights.layout, need, effects, omitted)
+            )
+            if split:
+                return split
         return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
 
     def _split_like_others(self, omitted: Mapping[PeerId, str]) -> Split | None:

@@ -59,7 +59,8 @@ class ModelLayout:
 
     def cached(self, parts: int, limits: Limits) -> int:
         """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage."""
-        tokens = (parts + (not self.paged)) * self.capacity(min(self.declared, limits.serving_positions_least))
+        sequences = parts if self.paged else parts + 1
+        tokens = sequences * self.capacity(min(self.declared, limits.serving_positions_least))
         return max(tokens, parts * _ENGINE_SLOTS * TOKENS_PER_SLOT) if self.sequence[-1] else tokens
 
     def context(self, parts: int, cached: int) -> int:

@@ -47,25 +47,23 @@ class Succession:
 
     def heard(self, statements: tuple[m.Signed, ...]) -> None:
         """Exits if a PNode brings a statement that a mirror has replaced this store. In a community, an orchestrator must have signed it."""
-        community = self._effects.community
-        for statement in statements[:1]:
-            if set(self.lineage.stores[-1:]).isdisjoint(stores_in(statement.body, self._community)[:-1]):
-                continue
-            if community is None or (
-                statement.key.hex() in community.charter.orchestrators
-                and is_signed(statement, STATEMENT, community.verify)
-            ):
-                self.end()
+        if not statements:
+            return
+        statement, community = statements[0], self._effects.community
+        if set(self.lineage.stores[-1:]).isdisjoint(stores_in(statement.body, self._community)[:-1]):
+            return
+        if community is None or (
+            statement.key.hex() in community.charter.orchestrators and is_signed(statement, STATEMENT, community.verify)
+        ):
+            self.end()
 
     def charter_changed(self) -> None:
         """Exits if a standby has taken over in place of this store."""
         self.tell_standbys()
         community, signer = self._effects.community, self._effects.signer
-        if (
-            community is not None
-            and signer is not None
-            and (version := replacement_of(community.charters, signer.key.hex()))
-        ):
+        if community is None or signer is None:
+            return
+        if version := replacement_of(community.charters, signer.key.hex()):
             self.end(
                 f"store {self._store} is not written any more, because a standby has taken over, by {version} of the charter. "
                 + self._directions(version.charter.orchestrators)

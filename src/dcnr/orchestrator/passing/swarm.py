@@ -309,7 +309,9 @@ class Swarm:
         for queue in (*self._hungry, self._idle):
             queue.pop(member, None)
         if member.lacks and len(member.orders) < (1 if member.failures else _DOWNLOADS):
-            self._hungry[not member.route.direct or member.failures > 0][member] = None
+            passing_on, others = self._hungry
+            queue = passing_on if member.route.direct and not member.failures else others
+            queue[member] = None
         if member.has and member.route.serves and member.sending < member.slots:
             self._idle[member] = None
 

@@ -162,13 +162,17 @@ class WeightTracker:
 
     async def _forget_deleted(self) -> None:
         """Drops the pieces of deleted releases. Those that a PNode is still downloading go later."""
-        while (unused := self._numbers.keys() - self._releases.weights().keys()) or self._cutting:
+        while True:
+            unused = self._numbers.keys() - self._releases.weights().keys()
+            if not unused and not self._cutting:
+                return
             unused -= {sha256 for cache in self._caches.values() for sha256 in cache.wanted}
             numbers = [number for sha256 in sorted(unused) for number in self._numbers.pop(sha256).values()]
             mask = sum(1 << number for number in numbers)
-            for peer, cache in self._caches.items() if mask else ():
-                cache.has &= ~mask
-                self._update(peer, cache)
+            if mask:
+                for peer, cache in self._caches.items():
+                    cache.has &= ~mask
+                    self._update(peer, cache)
             for number in numbers:
                 del self._pieces[number]
                 self._swarm.forget(number)

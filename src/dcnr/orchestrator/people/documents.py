@@ -51,8 +51,9 @@ class StoredDocuments:
         }
         who = {"by": by, "unix_s": effects.unix_s()}
         await submissions.log.commit(lambda state: moderation.add_document(state, id, person, summary, who))
+        added = state.by_id[id]
         # Only the entry knows what was replaced, if another request was faster, or if this one is repeated.
-        (entries,) = await submissions.histories([added := state.by_id[id]])
+        (entries,) = await submissions.histories([added])
         replaced = [former for entry in entries for former in entry.get("replaces", ())]
         await submissions.delete_texts(replaced)
         datasets = await submissions.datasets_holding(state.by_id[former] for former in replaced)

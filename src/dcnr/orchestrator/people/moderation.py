@@ -21,6 +21,10 @@ from dcnr.protocol import messages as m
 
 _SCANNED_EXAMPLES, _SCANNED_DOCUMENTS = 500, 10
 """Most texts that one search request reads: some 16 and 30 MiB."""
+_VIA_CHARACTERS = 20
+"""Length to which a log entry cuts the name of the interface through which a submission was moderated."""
+_QUOTED_CHARACTERS = 40
+"""Length to which an error message cuts a client's text."""
 
 
 class Moderation:
@@ -59,7 +63,11 @@ class Moderation:
         return {"submissions": shown, "more": len(older) > PAGE, "total": len(waiting)}
 
     async def moderate(self, message: m.ModerateSubmission) -> dict[str, Any]:
-        who = {"by": message.by, "via": message.via[:20], "reason": moderation.checked_reason(message.reason)}
+        who = {
+            "by": message.by,
+            "via": message.via[:_VIA_CHARACTERS],
+            "reason": moderation.checked_reason(message.reason),
+        }
         await self.refuse_beside_older("submissions cannot be removed or reopened")
         submissions = self._submissions
         submission = moderation.find(await submissions.fresh(), message.submission)
@@ -72,23 +80,32 @@ class Moderation:
         return {"submission": (await self._described([submission]))[0], "datasets": datasets}
 
     async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
-        """Returns the submissions that match among the next ones, and the number below which to go on; 0 = there are no more."""
+        """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
         state = await self._submissions.fresh()
         if message.submission:
             return {"submissions": await self._described([moderation.find(state, message.submission)]), "before": 0}
         if message.status not in ("", *moderation.STATUSES):
-            raise UsageError(f"unknown status {message.status[:40]!r}: expected {', '.join(moderation.STATUSES)}")
+            raise UsageError(
+                f"unknown status {message.status[:_QUOTED_CHARACTERS]!r}: expected {', '.join(moderation.STATUSES)}"
+            )
         statuses = {message.status} if message.status else {*moderation.STATUSES} - {WITHDRAWN}
         older = reversed(state.all[: message.before - 1] if message.before > 0 else state.all)
         matching = (one for one in older if one.status in statuses and bool(one.document) == message.documents)
-        most = PAGE if not message.text else _SCANNED_DOCUMENTS if message.documents else _SCANNED_EXAMPLES
+        most = PAGE
+        if message.text:
+            most = _SCANNED_DOCUMENTS if message.documents else _SCANNED_EXAMPLES
         found = scanned = list(islice(matching, most))
         more = next(matching, None) is not None
         if wanted := _folded(message.text):
             texts = await concurrently(self._effects, self._submissions.text, [one.id for one in scanned])
             pairs = zip(scanned, texts, strict=True)
             found = [one for one, text in pairs if text and wanted in _folded(" ".join(_texts_in(one, text)))]
-        before = found[PAGE - 1].number if len(found) > PAGE else scanned[-1].number if more else 0
+        if len(found) > PAGE:
+            before = found[PAGE - 1].number
+        elif more:
+            before = scanned[-1].number
+        else:
+            before = 0
         return {"submissions": await self._described(found[:PAGE]), "before": before}
 
     async def _described(self, submissions: list[Submission]) -> list[dict[str, Any]]:
@@ -96,7 +113,10 @@ class Moderation:
         directory = await self._directory.fresh()
 
         def name(person: str) -> str:
-            return "" if not person else "a removed person" if (one := directory.get(person)) is None else one.name
+            if not person:
+                return ""
+            known = directory.get(person)
+            return "a removed person" if known is None else known.name
 
         def event(entry: Entry) -> dict[str, Any]:
             action = {"document": "add", "review": "approve" if entry.get("approve") else "reject"}

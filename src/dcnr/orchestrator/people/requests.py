@@ -239,7 +239,8 @@ class People:
         release = releases.named(message.release)
         entry = next((one for one in visible if release is not None and one["id"] == release.id), None)
         if release is None or entry is None:
-            raise UnknownName(f"there is no {'promoted ' * message.promoted_only}release {message.release[:80]!r}")
+            kind = "promoted release" if message.promoted_only else "release"
+            raise UnknownName(f"there is no {kind} {message.release[:80]!r}")
         vote = (await self._votes.fresh()).about(release.id)
         lora = "" if release.lora is None else str(release.lora)
         made = {"origin": dict(release.origin), "licence": release.licence, "lora": lora, "dataset": release.dataset}

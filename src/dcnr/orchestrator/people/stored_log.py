@@ -31,8 +31,12 @@ _UNLOCKED_READS = 8
 """New entries that a request reads by itself. Beyond them, one request replays the log for all."""
 _SNAPSHOT_ENTRIES = 1000
 """Entries between two snapshots, which a start replays at most: half a second."""
-_LINE_ROWS, _LINE_PAUSE_S = 2000, 0.001
-"""Rows in one line of a snapshot, some 10 ms of work, and the pause in which other events are handled before the next."""
+_LINE_ROWS = 2000
+"""Rows in one line of a snapshot, which take some 10 ms to encode."""
+_LINE_PAUSE_S = 0.001
+"""Pause after each line of a snapshot, in which the state machine handles other events."""
+_NONCE_DIGITS = 8
+"""Random digits in a snapshot's key, so that two writers of the same state use different keys."""
 
 
 async def concurrently(effects: Effects, work: Callable[[str], Flow[T]], keys: Sequence[str]) -> list[T]:
@@ -66,7 +70,9 @@ class StoredLog(Generic[S]):
     async def fresh(self) -> S:
         """Returns the state after all entries that the store has. Only a long replay waits for an append, which a full store stalls."""
         for _ in range(_UNLOCKED_READS):
-            if (data := await self._effects.read(self.state.key(number := self._log.known + 1))) is None:
+            number = self._log.known + 1
+            data = await self._effects.read(self.state.key(number))
+            if data is None:
                 return self.state
             if self._encoding:
                 break
@@ -127,20 +133,19 @@ class StoredLog(Generic[S]):
             self._encoding, self._snapshot_at, rows = True, state.position, state.rows()
             lines = [json_bytes([SNAPSHOT_FORMAT, state.position, list(self._newest), self._damaged])]
             while some := list(islice(rows, _LINE_ROWS)):
-                lines.append(
-                    json.dumps(some, separators=(",", ":")).encode()
-                )  # The order of keys is part of the state.
+                # The keys are not sorted, because their order is part of the state.
+                lines.append(json.dumps(some, separators=(",", ":")).encode())
                 await effects.pause(_LINE_PAUSE_S)
             self._encoding = False
             self._unlock()
             data = b"\n".join(lines)
-            key = f"{self._prefix}{self._snapshot_at:020d}-{effects.draw_key()[:8]}-{sha256_of(data)}.jsonl"
+            key = f"{self._prefix}{self._snapshot_at:020d}-{effects.draw_key()[:_NONCE_DIGITS]}-{sha256_of(data)}.jsonl"
             if isinstance(await effects.asked(lambda id: StoreCreate(id=id, key=key, data=data)), StoreCreated):
                 effects.out.append(StoreDelete(keys=older))
         self._saving = False
 
     async def _load(self) -> None:
-        """Skips to the newest snapshot that is whole, has this version's format, and whose witnesses the log has."""
+        """Skips to the newest snapshot that is intact, has this version's format, and agrees with the log on the entries whose hashes it lists."""
         for key in reversed(await self._effects.listed(self._prefix)):
             body = await self._effects.read(key) or b""
             if not key.endswith(f"-{sha256_of(body)}.jsonl") or not body.startswith(b"[%d," % SNAPSHOT_FORMAT):
@@ -156,7 +161,7 @@ class StoredLog(Generic[S]):
                     state.restore(row)
                 await self._effects.pause(_LINE_PAUSE_S)
             if state.position > self._log.known:
-                vars(self.state).update(vars(state))  # Requests may hold the state.
+                vars(self.state).update(vars(state))  # In place, because running requests refer to the state.
                 self._log.known = self._snapshot_at = state.position
                 self._newest.extend(newest)
                 self._damaged = damaged

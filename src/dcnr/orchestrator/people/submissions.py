@@ -83,7 +83,7 @@ class StoredSubmissions:
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
     def count(self, person: str, examples: int) -> None:
-        """Applies a person's rate limit to new examples, or to a document of as many. Raises :class:`NoCapacity`."""
+        """Applies a person's rate limit to a number of new examples. A document counts by its size. Raises :class:`NoCapacity`."""
         if not self._rates.take(person, self._effects.now, examples):
             per_day = self._effects.limits.person_examples_per_day
             raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
@@ -101,8 +101,10 @@ class StoredSubmissions:
     async def retract(self, person: str, queued: str) -> None:
         """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""
         state = await self.log.commit(lambda state: state.retract(person, queued))
-        if (id := state.queued.get(queued) or queued) in state.withdrawn:
-            await self.withdraw(person, [id] * (id in state.by_id and state.by_id[id].author == person))
+        id = state.queued.get(queued) or queued
+        if id in state.withdrawn:
+            is_own = id in state.by_id and state.by_id[id].author == person
+            await self.withdraw(person, [id] if is_own else [])
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
         """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
@@ -178,7 +180,7 @@ class StoredSubmissions:
         return {"submissions": shown, "more": len(older) > PAGE, "total": len(own)}
 
     async def shown(self, submissions: Sequence[Submission]) -> list[dict[str, Any]]:
-        """Returns submissions for a list, with their status. Of a document, it has the first passage."""
+        """Returns submissions for a list, with their status. A document is represented by its first passage."""
         by_id = {one.id: one for one in submissions}
 
         async def item(id: str) -> dict[str, Any]:

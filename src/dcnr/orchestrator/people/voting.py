@@ -34,7 +34,10 @@ class Voting:
 
     async def _electorate(self) -> list[str]:
         """All people; without a community, the owner as long as nobody was added."""
-        return list((await self.directory.fresh()).people) or [OWNER] * (self.effects.community is None)
+        people = list((await self.directory.fresh()).people)
+        if not people and self.effects.community is None:
+            return [OWNER]
+        return people
 
     async def check_opening(self, quota: int) -> None:
         """Raises :class:`~dcnr.errors.DCNRError` if no vote can be opened now, so that no candidate is frozen in vain."""
@@ -107,9 +110,12 @@ class Voting:
         start = int(self.effects.draw_key(), 16) % max(len(pool), 1)
         for id in (pool[start:] + pool[:start])[:_DRAWS]:
             text = await self.submissions.text(id)
-            if text is not None and not vote.obstacle(person, (example := RatedExample.from_bytes(text)).turns[-1]):
+            if text is None:
+                continue
+            example = RatedExample.from_bytes(text)
+            if not vote.obstacle(person, example.turns[-1]):
                 return example
-        raise Refused(f"there is no {'further ' * bool(pool)}test question: ask one of your own")
+        raise Refused(f"there is no {'further ' if pool else ''}test question: ask one of your own")
 
     async def cast(self, person: str, message: m.CastBallot) -> dict[str, Any]:
         ballot = Ballot(

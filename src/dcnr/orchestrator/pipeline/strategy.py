@@ -169,7 +169,8 @@ class PipelineParallel(Strategy):
         if offer_for(self._session.network, node.capabilities).numeric_class not in classes:
             other_class = "its bits would differ, because it has another numeric class than the session"
             return other_system(self._session, node.capabilities) or other_class
-        if node.capabilities.memory_bytes < (typical_bytes := self._placing.typical_unit_bytes):
+        typical_bytes = self._placing.typical_unit_bytes
+        if node.capabilities.memory_bytes < typical_bytes:
             return f"it has less memory than the {mb(typical_bytes)} that a typical layer of the model needs"
         return "the session is a pipeline that has enough machines, or needs one with more memory"
 

@@ -25,5 +25,6 @@ def idle_cores(recipe: Recipe, threads: Collection[int]) -> str:
     if count < max(threads):
         remedies.append("--parallel pipeline lets all threads of a PNode share a microbatch")
     stay = "stays" if cores - count == 1 and (count >= len(threads) or recipe.int8_base) else "stay"
-    cause = f"a step has {count} microbatch{'es' * (count > 1)} and each has one {'PNode' if recipe.int8_base else 'thread'}"
+    microbatches = "microbatches" if count > 1 else "microbatch"
+    cause = f"a step has {count} {microbatches} and each has one {'PNode' if recipe.int8_base else 'thread'}"
     return f"{idle} {stay} idle, because {cause}: {'; '.join(remedies)}"

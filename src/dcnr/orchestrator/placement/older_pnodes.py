@@ -38,7 +38,8 @@ def why_older_pnodes_are_needed(written: Network, recipe: Recipe, nodes: Iterabl
     if not (older := {one.peer for one in pnodes if LORA_INT8 not in (one.features or ())}):
         return ""
     float32, able = _trial(written, recipe, FLOAT32, pnodes)
-    if float32 is None or not (old := [one for peer, one in able.items() if peer in older]):
+    old = [one for peer, one in able.items() if peer in older]
+    if float32 is None or not old:
         return ""
     int8, new = _trial(written, recipe, INT8, pnodes)
     subject = "1 older PNode is" if len(old) == 1 else f"{len(old)} older PNodes are"
@@ -65,7 +66,8 @@ def _trial(
     able = {one.peer: one for one in usable(problem)[0]}
     if recipe.redundancy > 1:
         problem = paired(problem, {one.peer: one.operator for one in pnodes}, {})
-    if isinstance(placement := solve(problem), str):
+    placement = solve(problem)
+    if isinstance(placement, str):
         return None, {}
     if placement.data_parallel:
         return placement, {peer: able[peer] for peer in StepEstimator(problem, placement, untrusted=True).threads}

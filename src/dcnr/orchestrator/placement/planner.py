@@ -64,7 +64,7 @@ class Planner:
         self._servers: dict[DatasetId, tuple[str, ...]] = {}
         """The web servers of each remote dataset, from which PNodes may read it directly."""
         self._fills: dict[tuple[DatasetId, int, bool], Fill] = {}
-        """What remains after trimming the padding, by :func:`_fill_key`."""
+        """How much of a microbatch remains after its padding is trimmed, by :func:`_fill_key`."""
         self._to_place: list[_QueuedSession] = []
         self._placing = False
         """Whether a placement for a waiting session is being computed."""

@@ -28,10 +28,11 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
     ordinary = light = 0
     """Numbers of PNodes that lack only the portable kernels, and that lack torch."""
     for pnode in problem.candidates:
+        missing_types = problem.node_types - pnode.node_types if pnode.node_types else frozenset()
         if not pnode.has_torch and not problem.network.int8_base:
             light += 1
-        elif pnode.node_types and (types := problem.node_types - pnode.node_types):
-            without.append(types)
+        elif missing_types:
+            without.append(missing_types)
         elif pnode.features is not None and (features := frozenset(problem.features) - pnode.features):
             if features == {PORTABLE}:
                 ordinary += 1
@@ -49,7 +50,7 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
         lack = "PNodes lack" if len(without) > 1 else "PNode lacks"
         reasons.append(
             f"{len(without)} {lack} this model's node types ({_names(without)}): install the version or package that has them, and "
-            f"restart the PNode{'s' * (len(without) > 1)}"
+            f"restart the PNode{'s' if len(without) > 1 else ''}"
         )
     if old:
         are, them = ("PNodes are", "them") if len(old) > 1 else ("PNode is", "it")

@@ -94,7 +94,8 @@ class Creation:
         targets = await load_targets(effects, reading(network, recipe.columns), record)
         await self._check_room(network, run, record)
         await self._copy_source(record)
-        if recipe.int8_base and (release := release_in(record.init)):
+        release = release_in(record.init)
+        if recipe.int8_base and release:
             await self._releases.pin(release)
 
         def late(reason: str) -> None:

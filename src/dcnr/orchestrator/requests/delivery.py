@@ -29,7 +29,8 @@ async def deliver(
     entries = []
     for data in message.entries:
         try:
-            entries.append(entry := _parse(data))
+            entry = _parse(data)
+            entries.append(entry)
             if entry["do"] == FINDING:
                 await clients.releases.fresh()
                 weights = await clients.targets.for_replicas(

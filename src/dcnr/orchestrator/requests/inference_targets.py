@@ -16,6 +16,9 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.session.release import Release
 
+_SUGGESTED_RELEASES = 3
+"""Number of a model's newest releases that an error message suggests."""
+
 
 class InferenceTargets:
     def __init__(self, effects: Effects, sessions: Sessions, releases: StoredReleases) -> None:
@@ -44,16 +47,13 @@ class InferenceTargets:
         else:
             await self._sessions.all_fresh()
             source = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
-            if not source.checkpoints:  # Clients would wait for what is only unavailable.
+            if not source.checkpoints:  # Not `Unavailable`, on which clients would wait and retry.
                 raise NotFound(f"session {source.id[:12]} has no checkpoint yet")
         if reason := why_no_kv_cache(source.served):
             raise NotInThisVersion(f"model {source.record.network_name!r} cannot serve inference requests: {reason}")
         await source.load_manifests()
-        readable = [
-            (base.step, manifest)
-            for base in source.checkpoints
-            if base.manifest and (manifest := source.manifest(base))
-        ]
+        manifests = ((base.step, source.manifest(base)) for base in source.checkpoints if base.manifest)
+        readable = [(step, manifest) for step, manifest in manifests if manifest]
         if not readable:
             raise Unavailable(f"session {source.id} has no readable checkpoint")
         kept = {str(step): (step, manifest) for step, manifest in readable}
@@ -88,8 +88,9 @@ class InferenceTargets:
             return ModelSource.of_session(self._sessions.find(target))
         except UnknownName:
             network = self._sessions.find_network(target)
-        if (source := self._newest(network)) is None or not source.checkpoints:
-            names = ", ".join(map(repr, self._releases.names_of(network.id)[-3:]))
+        source = self._newest(network)
+        if source is None or not source.checkpoints:
+            names = ", ".join(map(repr, self._releases.names_of(network.id)[-_SUGGESTED_RELEASES:]))
             instead = f", or name a release of it: {names}" if names else ""
             raise missing(f"model {target!r} has no session with a checkpoint: train it first{instead}")
         return source

@@ -30,7 +30,8 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
     newest = session.state.newest()
     await session.effects.flows.run(session.commits.load_base())
     session.peer_snapshots.recall()
-    if session.state.since != CORRECTING and (contradicted := session.avoided.intersection(session.hosts())):
+    contradicted = session.avoided.intersection(session.hosts())
+    if contradicted and session.state.since != CORRECTING:
         session.audits.undo_contradicted(min(contradicted))
         return
     # Hosts delete states that a checkpoint contains, so the session cannot continue from a damaged checkpoint.

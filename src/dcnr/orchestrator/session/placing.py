@@ -250,7 +250,8 @@ class Placing:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
         session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
-        offers = {peer: offer_for(session.network, node.capabilities) for peer in peers if (node := nodes.usable(peer))}
+        usable = {peer: nodes.usable(peer) for peer in peers}
+        offers = {peer: offer_for(session.network, node.capabilities) for peer, node in usable.items() if node}
         if not all(peer in offers and answer.numeric_class in ("", *offered_classes(offers[peer])) for peer in peers):
             self.place()
             return

@@ -28,13 +28,14 @@ class CopyAge:
         self._store, self._out = store, out
         self._saved_s, self._saved_unix_s = math.inf, 0.0
         with suppress(ValueError, TypeError, KeyError):
-            if (value := json.loads(saved or b""))["store"] == store:
+            value = json.loads(saved or b"")
+            if value["store"] == store:
                 self._saved_s, self._saved_unix_s = float(value["age_s"]), float(value["unix_s"])
         self._saved_at: Instant | None = None
         self._gain_s = 0.0
         """By how much the newest complete copy is younger than the one whose age was saved."""
         self.seconds = self._saved_s
-        """The age; infinite if the copy was never complete."""
+        """The age of the copy; infinite if it was never complete."""
         self.unknown = False
         """Whether the wall clock is earlier than before the restart, so that the time in between is unknown."""
         self._offset_s = math.inf

@@ -31,18 +31,19 @@ def tickets(
     of = next((host for host, twin in state.standbys.items() if twin.peer == peer), peer)
     spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in state.placement.items()}
     everybody = {spot.peer for spot in (*spots.values(), *state.placement.values(), *state.standbys.values())}
-    refs = [
-        m.StateRef(
-            vnode=v,
+
+    def state_ref(vnode: VNodeId) -> m.StateRef:
+        stored = states[vnode]
+        holders, read_token = held.get(vnode, ((), token if stored else ""))
+        return m.StateRef(
+            vnode=vnode,
             sha256=stored.sha256 if stored else Sha256(""),
             size_bytes=stored.size_bytes if stored else 0,
-            token=held[v][1] if v in held else token if stored else "",
-            holder=held[v][0] if v in held else (),
+            token=read_token,
+            holder=holders,
         )
-        for v, spot in spots.items()
-        if spot.peer == peer and v in states
-        for stored in [states[v]]
-    ]
+
+    refs = [state_ref(vnode) for vnode, spot in spots.items() if spot.peer == peer and vnode in states]
     return m.Tickets(
         session=id,
         epoch=state.epoch,

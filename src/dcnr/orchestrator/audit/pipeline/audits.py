@@ -280,7 +280,8 @@ class Audits:
             if without and self._auditors.may_blame(peer, without):
                 interval.not_shown.add(peer)
         auditors = tuple(outcome.auditor for outcome in outcomes if outcome.claims)
-        step = next((step for o in outcomes if (step := first_difference(audit.claims, o.claims))), 0)
+        differing_steps = (first_difference(audit.claims, outcome.claims) for outcome in outcomes)
+        step = next(filter(None, differing_steps), 0)
         if result == FAILED:
             self._findings.accuse(audit, peer, step, audit.receipts, outcomes)
         else:

@@ -94,7 +94,10 @@ class Verdicts:
                 return UNAUDITED
             # With an int8 base, only PNodes that are too old for the session have another numeric class.
             exhausted = disagree or audit.across is not None or self._context.network.int8_base
-            if exhausted or not (receivers := self._receivers_of(audit.interval, peer)):
+            if exhausted:
+                return self._undecided(audit, query)
+            receivers = self._receivers_of(audit.interval, peer)
+            if not receivers:
                 return self._undecided(audit, query)
             audit.across = receivers
         return result

@@ -26,7 +26,7 @@ class DrawnSum:
 
     peer: PeerId
     microbatches: float
-    """Total size of its microbatches, of which one of mean length has 1."""
+    """Total size of the microbatches in the audited sum, in units of a microbatch of mean length."""
     newcomer: bool
     """Whether its contributor has yet to pass its first audits."""
     asked: Collection[PeerId] = ()

@@ -197,12 +197,13 @@ class StepAudit:
         to the contributor's, at most 1. Fast contributors are drawn less often, because the step waits for their audits."""
         trusted = (peer for peer in self._speeds if not self._trust.is_untrusted(peer))
         fastest = heapq.nlargest(2, trusted, key=lambda peer: self._speeds[peer].rate)
-        return {
-            peer: min(self._speeds[auditor].rate / own.speed.rate, 1.0)
-            for peer in peers
-            if (own := self._step.contributor(peer))
-            and (auditor := next((each for each in fastest if each != peer), None))
-        }
+        factors = {}
+        for peer in peers:
+            own = self._step.contributor(peer)
+            auditor = next((each for each in fastest if each != peer), None)
+            if own and auditor:
+                factors[peer] = min(self._speeds[auditor].rate / own.speed.rate, 1.0)
+        return factors
 
     def _barred(self, audit: _Audit) -> list[PeerId]:
         """The contributors that cannot be the first auditor of a sum. That of a trusted PNode is trusted, and of another operator if
@@ -246,9 +247,10 @@ class StepAudit:
 
     async def _audit(self, audit: _Audit) -> None:
         claimed, trust = audit.claimed.receipt, self._trust
-        while not (result := verdict(claimed.peer, audit.found, trust.is_untrusted)) and (
-            auditor := await self._find(audit)
-        ):
+        while not (result := verdict(claimed.peer, audit.found, trust.is_untrusted)):
+            auditor = await self._find(audit)
+            if not auditor:
+                break
             await self._ask(audit, auditor)
         others = [each for each in audit.found if each.differs]
         trusted = [each for each in others if not trust.is_untrusted(each.receipt.peer)]

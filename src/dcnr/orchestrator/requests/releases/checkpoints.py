@@ -90,7 +90,8 @@ class CheckpointReleases:
             if isinstance(result, str):
                 reasons.append(f"{operator[:12]}: {result}")
             elif any(abs(result.loss - loss) < LOSS_UNIT for loss in losses):
-                check_limit(self._effects, "validation", units := math.ceil(result.loss / LOSS_UNIT))
+                units = math.ceil(result.loss / LOSS_UNIT)
+                check_limit(self._effects, "validation", units)
                 return units
             else:
                 losses.append(result.loss)
@@ -115,7 +116,8 @@ class CheckpointReleases:
         weights: dict[VNodeId, WeightsObject] = {}
         if owner.record.recipe.lora is not None:
             parent = self._releases.base(owner.record)
-            if parent is None or (base := self._releases.readable.get(parent.base_id or parent.id)) is None:
+            base = None if parent is None else self._releases.readable.get(parent.base_id or parent.id)
+            if base is None:
                 raise Unavailable(
                     f"the base release of session {owner.id} is missing: `dcnr store check` shows what is lost"
                 )

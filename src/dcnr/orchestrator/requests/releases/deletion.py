@@ -16,7 +16,7 @@ from dcnr.session.release import TRAINING_RECORDS, WEIGHTS, Release, training_ke
 
 
 class ReleaseDeletion:
-    """``is_served`` tells whether the release with an id is being served for inference."""
+    """Deletes releases, and later their objects. ``is_served`` tells whether the release with an id is being served for inference."""
 
     def __init__(
         self, effects: Effects, sessions: Sessions, releases: StoredReleases, is_served: Callable[[str], bool]
@@ -48,11 +48,11 @@ class ReleaseDeletion:
                     for one in adapters
                 )
                 raise Refused(
-                    f"release {name!r} is the base of the adapter{'s' * (len(adapters) > 1)} {names}, which must be deleted first"
+                    f"release {name!r} is the base of the adapter{'s' if len(adapters) > 1 else ''} {names}, which must be deleted first"
                 )
             if users := self._releases.users(id):
-                several = "s" * (len(users) > 1)
-                raise Refused(f"release {name!r} is in use: session{several} {', '.join(users)} began with it")
+                sessions = "sessions" if len(users) > 1 else "session"
+                raise Refused(f"release {name!r} is in use: {sessions} {', '.join(users)} began with it")
             if self._is_served(id):
                 raise Refused(f"release {name!r} is in use: it serves inference requests")
             for model, releases in self._state.promoted.items():

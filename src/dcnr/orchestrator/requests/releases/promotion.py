@@ -61,7 +61,8 @@ class Promotion:
             returning = "" if winner else self._returning(message, votes.about(id))
             if promoted[model] == [id] and not returning and not await self._promote_base(model, id, force=force):
                 continue
-            following = {"current": current} if (current := returning or winner) else {}
+            current = returning or winner
+            following = {"current": current} if current else {}
             if await self._releases.append("rollback", model=model, release=id, **following):
                 name = self._releases.described[id].name if id in self._releases.described else ""
                 withdrawn = {"release": id, "release_name": name, "model": model}
@@ -72,9 +73,9 @@ class Promotion:
         now = promoted.get(model) or ([base.id] if base is not None and self._releases.entry(base.id).promoted else [])
         if (vote is not None and vote.current == state.current) or ((message.across_models or not now) and not force):
             now = [state.current]
-        return m.ReleaseList(
-            releases=tuple(self._releases.entry(one) for one in now[-1:] if one in self._releases.readable)
-        )
+        if now and now[-1] in self._releases.readable:
+            return m.ReleaseList(releases=(self._releases.entry(now[-1]),))
+        return m.ReleaseList(releases=())
 
     def _returning(self, message: m.RollBackModel, vote: Vote | None) -> str:
         """The release of another model to which the rollback of the network's current release returns; '' = none. It is the opponent in
