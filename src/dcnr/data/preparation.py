@@ -67,7 +67,9 @@ def shared_rows(train: Iterable[int], validation: Iterable[int], noun: str) -> d
     """Counts and names the validation rows that are training rows too, given the hashes of each. ``noun``: what a row is called."""
     known, held = (np.fromiter(hashes, np.int64) for hashes in (train, validation))
     numbers = np.flatnonzero(np.isin(held, known)) + 1
-    shown = ", ".join(map(str, numbers[:_SHARED_SHOWN])) + ", ..." * (len(numbers) > _SHARED_SHOWN)
+    shown = ", ".join(map(str, numbers[:_SHARED_SHOWN]))
+    if len(numbers) > _SHARED_SHOWN:
+        shown += ", ..."
     return {SHARED: f"{len(numbers):,}: validation {noun} {shown}. {SHARED_REMEDY}"} if len(numbers) else {}
 
 

@@ -18,6 +18,9 @@ from dcnr.errors import DCNRError
 from dcnr.platform import processes
 from dcnr.runtime import frames
 
+_READ_BYTES = 4096
+"""Size of the reads with which a child waits for the end of its stdin."""
+
 
 def open_pipes() -> frames.Pipes:
     """Returns a worker process's pipes to its parent. The process ends when the parent closes them, whatever it computes."""
@@ -58,7 +61,7 @@ def end_with_parent() -> None:
 
     def wait() -> None:
         processes.resume_when_orphaned()
-        while os.read(descriptor, 4096):
+        while os.read(descriptor, _READ_BYTES):
             pass
         os._exit(1)
 

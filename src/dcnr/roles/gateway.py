@@ -127,7 +127,7 @@ async def serve_gateway(
         if signals:
             processes.on_stop_in(asyncio.get_running_loop(), end)
         tasks = {asyncio.create_task(_announce(client, url, announcing, public=bool(access.public_url)))}
-        await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S * announcing.is_set())
+        await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S if announcing.is_set() else 0)
         tasks |= {asyncio.create_task(end_when_stopping()), asyncio.create_task(people.library.watch())}
         if not access.keys:
             tasks.add(asyncio.create_task(local.watch()))

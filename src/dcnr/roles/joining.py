@@ -215,8 +215,11 @@ class Membership:
         self._renew = bool(invite.join_key)
         """Whether the invite has yet to be shown to an orchestrator: the saved admission may be of one that was revoked."""
         if (saved := folder.load(_ADMISSION)) is not None:
-            with contextlib.suppress(*[ProtocolError] * self._renew):
+            try:
                 self.security.admission = (_parse(saved),)
+            except ProtocolError:
+                if not self._renew:  # Otherwise a new admission replaces the damaged one.
+                    raise
 
     async def join(self, address: str) -> None:
         """Ask an orchestrator for an admission, unless this PNode has one from an orchestrator of the charter. Raises its refusal."""

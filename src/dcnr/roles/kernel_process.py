@@ -43,7 +43,7 @@ PROGRAM = "dcnr.roles.kernel_process"
 
 
 class _Child:
-    """One run of the process. Only one call may run at a time."""
+    """A running child process that computes with the native kernels. Only one call may run at a time."""
 
     def __init__(self, process: children.ChildProcess) -> None:
         self.process = process
@@ -65,7 +65,7 @@ class _Child:
 
 
 class _Remote:
-    """An object in the process, which keeps that process alive."""
+    """A reference to an object in the kernel process. It keeps that process alive."""
 
     def __init__(self, child: _Child) -> None:
         self.child, self.number = child, next(child.numbers)
@@ -84,7 +84,8 @@ class KernelProcess:
         return cpu_seconds(self._pid) if self._pid else 0.0
 
     def running(self) -> _Child:
-        if (child := self._child()) is None or child.process.poll() is not None:
+        child = self._child()
+        if child is None or child.process.poll() is not None:
             process = children.start(PROGRAM, (self._threads,), os.environ | environment.variables(1))
             child = _Child(self._track(process))
             self._child, self._pid = weakref.ref(child), process.pid
@@ -107,7 +108,7 @@ class KernelProcess:
 
 @dataclass(eq=False)
 class _Program:
-    """A :class:`dcnr.compute.program.Program` in the process. Its passes cannot be aborted."""
+    """A :class:`dcnr.compute.program.Program` in the kernel process. Its passes cannot be aborted."""
 
     engine: KernelProcess
     network: Network
@@ -118,7 +119,8 @@ class _Program:
         # Weights that a process has mapped are lost with it.
         child = next((base.child for base in bases.values()), None) or self.engine.running()
         if self not in child.programs:
-            child.call("compile", number := next(child.numbers), *_described(self.network), asdict(self.segment))
+            number = next(child.numbers)
+            child.call("compile", number, *_described(self.network), asdict(self.segment))
             child.programs[self] = number
         adapters = {vnode: dict(each.weights) for vnode, each in parameters.items() if vnode not in bases}
         numbers, saved = {vnode: base.number for vnode, base in bases.items()}, _Remote(child)

@@ -162,7 +162,8 @@ class Limiter:
         before, counted = self._counted, (sum(processor_time), pace.up.total_bytes, pace.down.total_bytes)
         self._counted = counted
         totals.running_s += elapsed_s
-        totals.working_s += elapsed_s * working
+        if working:
+            totals.working_s += elapsed_s
         totals.processor_s += counted[0] - before[0]
         totals.add_traffic(sensors.month(unix_s), counted[1] - before[1], counted[2] - before[2])
         return processor_time

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dcnr.client.requests import Requests
 
 _RETRY_S = 0.5
-"""Pause after a failed attempt. It is short, because the gateway serves nothing meanwhile."""
+"""Pause after the network has failed to say whether it needs a key. It is short, because the gateway serves nothing meanwhile."""
 _RECHECK_S = 2.0
 """Pause between two questions to a network that needs no key."""
 

@@ -40,8 +40,12 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
 
     check_machine_name(options.name)
     options = replace(options, device=check_device(options.device))
-    if options.portable or options.misbehave or options.device not in ("auto", "cpu"):
-        require_torch("--portable" if options.portable else "--misbehave" if options.misbehave else "a GPU")
+    if options.portable:
+        require_torch("--portable")
+    elif options.misbehave:
+        require_torch("--misbehave")
+    elif options.device not in ("auto", "cpu"):
+        require_torch("a GPU")
     restart, tell, page = Restart(options.restart_with), options.tell, options.page
     if options.low_priority:
         processes.lower_priority()

@@ -72,7 +72,7 @@ class PNodeOptions:
         name="memory",
         metavar="SIZE",
     )
-    """``None`` = about half of what is available, or its share in a local network."""
+    """Memory that the PNode offers; ``None`` = about half of what is available, or its share in a local network."""
     threads: int = flag(1, "Threads that compute.", min=1, max=LIMITS.threads)
     device: str = flag(
         "auto",
@@ -99,7 +99,7 @@ class PNodeOptions:
         name="cache_limit",
         metavar="SIZE",
     )
-    """Weights in use are kept beyond this limit, so 0 keeps only them."""
+    """Size limit of the weight cache. Weights in use are kept beyond it, so 0 keeps only them."""
     up_bytes_per_s: float = flag(
         math.inf,
         "Maximum bytes per second to send, such as 500K. Default: unlimited.",
@@ -132,7 +132,7 @@ class PNodeOptions:
         of="pnode join",
         metavar="ADDR",
     )
-    """``None`` = 127.0.0.1 (in a community, every interface) and the first free port from 50051."""
+    """Address of the PNode's server; ``None`` = 127.0.0.1 (in a community, every interface) and the first free port from 50051."""
     last_port: int = 0
     """Highest port to try if the port of ``listen`` is in use."""
     relay: bool = flag(

@@ -40,6 +40,7 @@ from dcnr.trust.takeover import has_taken_over
 logger = logging.getLogger(__name__)
 
 _RETRY_S = 2.0
+"""Pause between two attempts to find this standby in the charter, or to deliver its queue after a takeover."""
 
 
 def run_standby(options: StandbyOptions) -> NoReturn:
@@ -80,7 +81,7 @@ class _Lifetime:
                 folder.continue_above(folder.incarnation.boot)
         finally:
             self._stopping.set()
-            await asyncio.wait({gateway}, timeout=LIMITS.http_leave_s * self._listening.is_set())
+            await asyncio.wait({gateway}, timeout=LIMITS.http_leave_s if self._listening.is_set() else 0)
 
     def _known(self) -> tuple[Community, tuple[str, ...]]:
         """Returns the community as the home knows it, and the addresses of its orchestrators. Raises :class:`UsageError`."""
@@ -97,13 +98,14 @@ class _Lifetime:
         return open_community(saved.community, saved.charters), tuple(dict.fromkeys(addresses))
 
     async def _named(self) -> tuple[Community, tuple[str, ...]]:
-        """Waits until the charter names this standby, and returns what :meth:`_known` does."""
-        folder, (community, addresses), told = self._folder, self._known(), ""
+        """Waits until the charter names this standby, and returns the community and the addresses of its orchestrators."""
+        folder, told = self._folder, ""
+        community, addresses = self._known()
         key, security = folder.key.key.hex(), Security(signer=folder.key, peer=folder.peer, community=community)
         while folder.peer not in community.standbys and not (
             community.charters.versions and has_taken_over(community.charters, key)
         ):
-            await asyncio.sleep(_RETRY_S * bool(told))
+            await asyncio.sleep(_RETRY_S if told else 0)
             problem = ""
             for address in addresses:
                 security.forget(address)
@@ -118,7 +120,8 @@ class _Lifetime:
                     f"governor has run:  dcnr charter propose --add-standby {key}"
                 )
             if problem != told and folder.peer not in community.standbys:
-                self._options.tell(told := problem)
+                self._options.tell(problem)
+                told = problem
         self._options.tell(f"the charter names this machine, whose id in `dcnr status` is {folder.peer[:12]}")
         return community, addresses
 
@@ -135,8 +138,10 @@ class _Lifetime:
         await serve_gateway(self._options.gateway, self._listener, client, self._stopping, self._is_store)
 
     def _gateway_ended(self, task: asyncio.Task[None]) -> None:
-        """Ends the process after a failure of its gateway, whose address links would go on offering. A service starts it again."""
-        if not task.cancelled() and (error := task.exception()) is not None:
+        """Ends the process after a failure of its gateway, which personal links would go on naming. A service starts it again."""
+        if task.cancelled():
+            return
+        if (error := task.exception()) is not None:
             logger.error("the gateway has failed", exc_info=error)
             self._options.tell(f"the gateway has failed: {error}")
             end_process(1)

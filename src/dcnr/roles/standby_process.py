@@ -54,6 +54,7 @@ logger = logging.getLogger(__name__)
 MAPPED = "upnp"
 """Empty file in a standby's home if its router has mapped a port for it, which it then also needs as the store."""
 _WATCH_S = 0.5
+"""Interval at which a standby checks for changes of the charter and of its own status."""
 _WHILE_FRESH = frozenset({"Attach", "Connect", "GetObject", "GetEvidence", "GetDataset", "ListDatasets"})
 """The calls of the relay and the data service, which a standby with a stale copy refuses: it may not know of exclusions."""
 
@@ -84,7 +85,8 @@ class _PacedReads(ForwardingStore):
         self._pacer = pacer
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
-        await self._pacer.take(len(data := await super().get(key, start, length)))
+        data = await super().get(key, start, length)
+        await self._pacer.take(len(data))
         return data
 
 
@@ -166,7 +168,7 @@ class StandbyProcess:
         """Runs the tasks beside the state machine during the block. The failure of one ends the block."""
         mapper = PortMapper()
         async with asyncio.TaskGroup() as group:
-            works = [self.follower.run(), self._watch(), *self._reaching(mapper)]
+            works = [self.follower.run(), self._watch_charter(), self._report_status(), *self._reaching(mapper)]
             tasks = [group.create_task(work) for work in works]
             yield
             for task in tasks:
@@ -174,30 +176,38 @@ class StandbyProcess:
         await mapper.close()
 
     def _check_available(self, call: str) -> None:
-        if call in _WHILE_FRESH and self.follower.link is None and (reason := self.role.stale):
-            raise Unreachable(reason)
+        if call in _WHILE_FRESH and self.follower.link is None and self.role.stale:
+            raise Unreachable(self.role.stale)
 
-    async def _watch(self) -> None:
-        """Saves the charter and the store's addresses, restarts if the charter gives this machine another role, and narrates."""
-        role, told = self.role, ""
+    async def _watch_charter(self) -> None:
+        """Keeps the charter in the home current, and restarts once it no longer names this machine as a standby."""
         while True:
             await asyncio.sleep(_WATCH_S)
-            with contextlib.suppress(OSError):  # The next look tries again.
+            with contextlib.suppress(OSError):  # A failed write is repeated in the next round.
                 self._save()
                 if self._folder.peer not in self._community.standbys:
                     self.restart()
-            if role.waits_for:
-                state = f"{role.stale or 'serving from its copy'}. Decisions wait for {role.waits_for}"
-            else:
-                state = (
-                    "copying the store"
-                    if role.stale
-                    else "the store answers, and this standby has a copy to serve from"
-                )
-            if state != told:
-                self.tell(told := state)
+
+    async def _report_status(self) -> None:
+        """Tells the operator of each change of the standby's status."""
+        told = ""
+        while True:
+            await asyncio.sleep(_WATCH_S)
+            status = self._status()
+            if status != told:
+                self.tell(status)
+                told = status
+
+    def _status(self) -> str:
+        role = self.role
+        if role.waits_for:
+            return f"{role.stale or 'serving from its copy'}. Decisions wait for {role.waits_for}"
+        if role.stale:
+            return "copying the store"
+        return "the store answers, and this standby has a copy to serve from"
 
     def _save(self) -> None:
+        """Writes the charter and the store's addresses into the home, if they have changed."""
         if (data := remembered(self._community, self.follower.addresses)) != self._saved:
             self._folder.persist(COMMUNITY, data)
             self._saved = data
@@ -210,7 +220,8 @@ class StandbyProcess:
             return []
 
         async def map_port(host: str, port: int) -> PortMapping:
-            if (mapping := await mapper.map(host, port)).port:
+            mapping = await mapper.map(host, port)
+            if mapping.port:
                 with contextlib.suppress(OSError):
                     self._folder.persist(MAPPED, b"")
             return mapping
@@ -227,7 +238,7 @@ class StandbyProcess:
         return [self._reach.run()]
 
     async def _announce(self) -> None:
-        """Adopts the tested addresses. One at which an orchestrator has reached this standby in a LAN stays valid without that one."""
+        """Adopts the tested addresses. A LAN address that an orchestrator has confirmed stays valid when that orchestrator is away."""
         nears = ((address, parse_near(address)) for address in self.hub.descriptor.addresses)
         addresses = (near[1] if near and not is_ip(near[0]) else address for address, near in nears)
         self._addresses = tuple(sorted(dict.fromkeys(addresses), key=lambda address: "/" in address))
@@ -235,7 +246,7 @@ class StandbyProcess:
 
     def _on_reachability(self, verdict: ReachabilityVerdict) -> None:
         if verdict.state != self._reachability:
-            advice = f". People elsewhere cannot use its gateway: {verdict.advice}" * bool(verdict.advice)
+            advice = f". People elsewhere cannot use its gateway: {verdict.advice}" if verdict.advice else ""
             self.tell(f"this standby is {verdict.state}{advice}")
         self._reachability = verdict.state
 
@@ -267,10 +278,10 @@ class StandbyProcess:
 
     def own_state(self) -> m.StandbyState:
         state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.role.age_s)
-        gateway, (host, _, port) = self._options.gateway, self._http.rpartition(":")
-        if (
-            gateway.public_url or not state.direct
-        ):  # An address in its own LAN would lead others to a stranger's machine.
+        gateway = self._options.gateway
+        host, _, port = self._http.rpartition(":")
+        # Without a direct address, no URL is derived: one in this standby's LAN would lead people elsewhere to another machine.
+        if gateway.public_url or not state.direct:
             return replace(state, url=gateway.public_url)
         if is_local(self._http) and not is_local(self.hub.listen):
             return state

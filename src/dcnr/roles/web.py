@@ -79,7 +79,8 @@ def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
     def on_handshake(connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, first: ssl.SSLContext) -> None:
         nonlocal tried, newest
         try:
-            if tried != (found := contents()):
+            found = contents()
+            if found != tried:
                 tried = found
                 newest = _load_certificate(certificate, key)
                 logger.info("serving the certificate in %s", certificate)

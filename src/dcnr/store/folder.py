@@ -191,7 +191,7 @@ class FolderStore:
         except OSError as error:
             raise self._unavailable(error, target) from error
         if top := _SINGLE_USE.match(key):
-            with suppress(OSError):  # It is not empty.
+            with suppress(OSError):  # The folder still has other objects.
                 for folder in target.parents[: 1 + key.count("/", top.end())]:
                     folder.rmdir()
 

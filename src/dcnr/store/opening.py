@@ -79,7 +79,7 @@ def mirror_url(given: str, store: str) -> str:
     """Returns the absolute URL for the value of ``--mirror``; '' for ``none``. Raises :class:`UsageError`."""
     if given.lower() == "none":
         return ""
-    if re.match(r"(?!s3:|file:)[\w.@-]+:(?!//)", given) and not Path(given).drive:  # As for scp.
+    if re.match(r"(?!s3:|file:)[\w.@-]+:(?!//)", given) and not Path(given).drive:  # HOST:PATH, as for scp.
         raise UsageError(f"--mirror {given}: mount the folder of the other machine here, and give its path")
     try:
         url, own = (f"{_absolute(each).rstrip('/')}/" for each in (given, store))
@@ -168,7 +168,8 @@ def folder_of(url: str) -> Path:
     path = unquote(parts.path)
     if parts.netloc in ("", "localhost"):
         return Path(path[1:] if Path(path[1:]).drive else path).absolute()  # On Windows, a drive follows the slash.
-    if ":" in parts.netloc or not (share := Path(f"//{parts.netloc}{path}")).drive:  # Windows has shares of servers.
+    share = Path(f"//{parts.netloc}{path}")  # On Windows, this is a UNC path, which has a drive.
+    if ":" in parts.netloc or not share.drive:
         raise StoreError(f"--store {url}: a file URL has three slashes: file:///folder")
     return share
 

@@ -304,8 +304,8 @@ class WorldChecker:
         """Run the final checks: the last checkpoints are restorable, and no snapshot, flow or handle has leaked."""
         wrong = self.wrong
         for checker in self.sessions:
-            for base in checker.state.commits[-1:]:
-                checker.restorable(base)
+            if checker.state.commits:
+                checker.restorable(checker.state.commits[-1])
                 self.wrong_at_end = self.wrong - wrong
             kept = [p.name for p in self._world.live_processes() if any(s == checker.session for s, _ in p.guarded)]
             holders_were_told = (

@@ -250,8 +250,8 @@ class ModelExecutor:
             finite=finite,
             seconds=0.01,
             gpu=gpu,
-            gpu_lanes=2 * bool(self._gpu_runs and not failed),
-            gpu_failure="injected failure" * failed,
+            gpu_lanes=2 if self._gpu_runs and not failed else 0,
+            gpu_failure="injected failure" if failed else "",
         )
 
     def _credit(self, task: t.Credit) -> t.Credited:

@@ -141,7 +141,8 @@ class Faults:
             case "read_only":
                 read_only = partial(setattr, world.store, "read_only")
                 self._temporary(fault, read_only, "the store takes no writes", "the store takes writes again")
-            case "cut_store" if (name := orchestrator.name) not in (cut_from := world.store.cut_from):
+            case "cut_store" if orchestrator.name not in world.store.cut_from:
+                name, cut_from = orchestrator.name, world.store.cut_from
                 self._temporary(
                     fault,
                     lambda on: cut_from.add(name) if on else cut_from.discard(name),

@@ -181,5 +181,6 @@ class LivenessChecker:
         """Check ShelfBounded: a replica holder drops superseded states from its snapshot store."""
         kept = (json.loads(data) for (of, _), data in holder.guarded.items() if of == session)
         steps = {value["version"] if "version" in value else value["name"][1] for value in kept}  # The step of a sum.
-        if self._patience_us > 0 and len(steps) > HELD_STEPS + HELD_FOR_AUDITS * self._community:
+        steps_most = HELD_STEPS + HELD_FOR_AUDITS if self._community else HELD_STEPS
+        if self._patience_us > 0 and len(steps) > steps_most:
             raise Violation("ShelfBounded", f"{holder.name} keeps states of steps {sorted(steps)} for others")

@@ -73,10 +73,9 @@ class TwoStores(ScenarioWorld):
         self.old = [self.add_orchestrator(number) for number in range(plan.orchestrators)]
         self.heir = self.add_orchestrator(0, "heir")
         self.pnodes = [self.add_pnode(number) for number in range(plan.pnodes)]
-        parts = [
-            *map(shard_key, described.shard_sizes()),
-            *(tokenizer_key(t.sha256) for t in (described.tokenizer,) if t),
-        ]
+        parts = list(map(shard_key, described.shard_sizes()))
+        if described.tokenizer:
+            parts.append(tokenizer_key(described.tokenizer.sha256))
         self.first.objects |= dict.fromkeys(parts, b"rows") | {manifest_key(described.id): described.to_bytes()}
         if plan.community:
             self.first.objects |= community.members(pnode.peer for pnode in self.pnodes)

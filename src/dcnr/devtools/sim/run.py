@@ -210,7 +210,8 @@ class ScenarioWorld(World):
         oracles = [Oracle(self.model, each, rows) for each in plan.recipes]
         solve = _memoized(machines.solve)
         not_finite = None
-        if plan.not_finite and (updated := oracles[0].kernels.updated):
+        updated = oracles[0].kernels.updated
+        if plan.not_finite and updated:
             not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % plan.recipe.steps)
         super().__init__(
             plan,
@@ -264,7 +265,7 @@ class ScenarioWorld(World):
             capabilities = replace(
                 capabilities,
                 libraries=("simulated",),
-                portable_class=PORTABLE_CLASS * portable,
+                portable_class=PORTABLE_CLASS if portable else "",
                 portable_gflops=capabilities.gflops / (1 + number % 2),
                 accelerator=gpu,
             )
@@ -320,7 +321,8 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     # A modified scenario may have left no PNode that can serve inference requests.
     questions = 0 if plan.community or plan.memory_share else plan.questions
     if questions:
-        world.store.objects.update(releases.served(1 + len(oracles) * released))
+        earlier_releases = len(oracles) if released else 0
+        world.store.objects.update(releases.served(1 + earlier_releases))
     # In a community, the session then continues once without the PNode that has failed twice.
     world.checker.causes = 0 if not_finite is None else 1 + plan.community
     faults = Faults(world, clients, orchestrators, pnodes, plan)

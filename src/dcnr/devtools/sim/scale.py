@@ -109,7 +109,7 @@ class ScaleSetting:
         problem = self.problem()
         if self.trusted_every:
             pnodes = (
-                replace(one, trusted=self.is_trusted(n), operator="operator" * self.is_trusted(n))
+                replace(one, trusted=self.is_trusted(n), operator="operator" if self.is_trusted(n) else "")
                 for n, one in enumerate(problem.candidates)
             )
             problem = replace(problem, candidates=tuple(pnodes))

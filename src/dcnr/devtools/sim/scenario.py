@@ -19,6 +19,13 @@ from dcnr.model.rewrite import rewritten
 from dcnr.model.templates import gpt, mlp
 from dcnr.training.recipe import MIXED, Recipe
 
+_LORA_SHARE = 0.5
+"""Share of the seeds that begin with a release whose sessions train LoRA adapters, on any base."""
+_INT8_SHARE = 0.25
+"""Share of the seeds that begin with a release whose sessions train LoRA adapters on an int8 base."""
+_ON_INT8_BASE = 2
+"""Value of the switch ``lora`` that selects an int8 base."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScenarioFault:
@@ -224,8 +231,14 @@ class Only:
 
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
-        plan = with_mixed_machines(plan) if self.mixed else with_contributor_faults(plan) if self.contributors else plan
-        plan = with_int8_base(plan) if self.lora == 2 else with_lora(plan) if self.lora else plan
+        if self.mixed:
+            plan = with_mixed_machines(plan)
+        elif self.contributors:
+            plan = with_contributor_faults(plan)
+        if self.lora == _ON_INT8_BASE:
+            plan = with_int8_base(plan)
+        elif self.lora:
+            plan = with_lora(plan)
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
         return replace(
@@ -411,7 +424,9 @@ def scenario(seed: int) -> Scenario:
     plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
     share = random.Random(f"lora {seed}").random() if plan.released else 1.0
-    return with_int8_base(plan) if share < 0.25 else with_lora(plan) if share < 0.5 else plan
+    if share < _INT8_SHARE:
+        return with_int8_base(plan)
+    return with_lora(plan) if share < _LORA_SHARE else plan
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:

@@ -39,7 +39,7 @@ _STANDBY_GAUGES = {
     "age_s": ("dcnr_standby_copy_age_seconds", "Age of a standby's copy of what serving needs."),
     "waiting": ("dcnr_standby_queued", "Entries that a standby has yet to deliver to the store."),
 }
-"""The same for :class:`~dcnr.protocol.standby.StandbyState`."""
+"""Name and description of the gauge for each field of :class:`~dcnr.protocol.standby.StandbyState`."""
 
 
 class OrchestratorMetrics:
@@ -101,7 +101,8 @@ class OrchestratorMetrics:
         for field, (name, description) in _STANDBY_GAUGES.items():
             family = GaugeMetricFamily(name, description, labels=("standby",))
             for state in states:  # As for the mirror, an unknown time is at least this process's uptime.
-                family.add_metric((state.peer[:12],), value if (value := getattr(state, field)) >= 0 else uptime_s)
+                value = getattr(state, field)
+                family.add_metric((state.peer[:12],), value if value >= 0 else uptime_s)
             yield family
 
 

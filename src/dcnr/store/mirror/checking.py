@@ -192,7 +192,8 @@ class _Walk:
 
 def _readable(key: str, data: bytes) -> bool:
     """Whether a small store object looks undamaged: not empty, with the hash in its key if that has one, and parsable."""
-    if (expected := layout.hash_in(key)) is not None and sha256_of(data) != expected:
+    expected = layout.hash_in(key)
+    if expected is not None and sha256_of(data) != expected:
         return False
     try:
         if layout.names_others(key):

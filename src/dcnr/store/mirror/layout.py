@@ -115,7 +115,8 @@ def _named(key: str, data: bytes) -> dict[str, bool]:
         entry = json.loads(data)
         return {release.description_key(entry["release"]): False} if entry["do"] == "add" else {}
     with suppress(UnicodeDecodeError):
-        if is_sha256(added := data.decode()):
+        added = data.decode()
+        if is_sha256(added):
             return {dataset.manifest_key(added): False}
     raise ValueError("it is not the id of a dataset")
 

@@ -23,6 +23,8 @@ OpenStore = Callable[[str, bool], Awaitable[Store]]
 _PAUSE_MOST_S = 30.0
 _RELIST_S = 300.0
 _FRESHNESS_S = 60.0
+_HURRIED_ROUNDS = 10
+"""Most rounds of copying within one mirror interval, while clients wait for the mirror."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -168,7 +170,7 @@ class Mirror:
 
     async def _pause(self, lane: Lane, seconds: float) -> None:
         """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store."""
-        least_s = self.limits.mirror_interval_s / 10
+        least_s = self.limits.mirror_interval_s / _HURRIED_ROUNDS
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds - least_s):

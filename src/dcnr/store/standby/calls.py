@@ -40,7 +40,7 @@ class StandbyCalls:
         match message:
             case m.ReportStandby():
                 follower.standbys.heard(replace(message.state, silent_s=0.0))
-                await asyncio.sleep(follower.limits.standby_report_s * message.wait)
+                await asyncio.sleep(follower.limits.standby_report_s if message.wait else 0)
                 return m.StandbyReported(stores=(), orchestrators=(), standbys=(follower.state(),))
             case m.ListStore() | m.ReadStore() if follower.source is not None:
                 return await Source(follower.served, follower.source.stores[-1]).answer(message)
@@ -50,9 +50,8 @@ class StandbyCalls:
                 return await self.takeover.take_over(message)
             case m.GetStatus():
                 return await self._status(message)
-            case m.ReportAnswer() if (
-                follower.link is not None
-            ):  # Only the orchestrator that has placed a replica audits it.
+            case m.ReportAnswer() if follower.link is not None:
+                # Both this standby and the store get the report, because only the one that has placed the replica audits it.
                 await self.machine.call(message)
         if not isinstance(message, m.PeopleRequest):
             return await self._routed(message, local)
@@ -90,7 +89,8 @@ class StandbyCalls:
         return replace(reply, standbys=states) if isinstance(reply, m.Status) else reply
 
     def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
-        if isinstance(message, m.FollowSession) and (link := self.follower.link) is not None:
+        link = self.follower.link
+        if isinstance(message, m.FollowSession) and link is not None:
             return link.connection.stream(message)  # The curves of the standby's dashboard.
         return self._replicas(message) if isinstance(message, m.FollowReplicas) else self.machine.stream(message)
 
@@ -113,7 +113,8 @@ class StandbyCalls:
                     store_serves = isinstance(update, m.Replicas) and bool(update.replicas)
                     if own is not None and (store_serves or own.done()):
                         own.cancel()
-                        own, _ = None, newest.pop(_OWN, None)
+                        own = None
+                        newest.pop(_OWN, None)
                     if own is None and not store_serves:
                         own = asyncio.create_task(_pump(_OWN, self.machine.stream(request), updates))
                 if not isinstance(update, m.Replicas) or (origin == _OWN and own is None):
@@ -122,9 +123,8 @@ class StandbyCalls:
                 newest[origin] = replace(update, definition=before.definition, description=before.description)
                 best = max(newest, key=lambda each: (bool(newest[each].replicas), (each == _STORE) == store_serves))
                 if best == origin or best != shown:
-                    yield (
-                        update if best == shown else newest[best]
-                    )  # The definition is only sent when it may have changed.
+                    # The model's definition is only sent when it may have changed.
+                    yield update if best == shown else newest[best]
                     shown = best
         finally:
             for task in filter(None, (from_store, own)):

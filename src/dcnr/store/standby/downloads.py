@@ -25,6 +25,7 @@ _FREE_BYTES = 256 << 20
 _SPARE_SHARE = 0.25
 """Share of the disk limit that checkpoints, datasets and other releases leave to the next current release."""
 _MEASURE_S = 30.0
+"""Time after which the size of the mirror's folder is measured again. In between, the downloads are added to it."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -46,7 +47,8 @@ class Disk:
             self._used_bytes, self._measured_at = await asyncio.to_thread(_size_of, self.mirror), now
         if self._used_bytes + 2 * size > (1 - spare_share) * self.limit_bytes:
             raise NoCapacity(f"the standby's disk limit of {mb(int(self.limit_bytes))} is reached: raise its --disk")
-        if 2 * size + _FREE_BYTES > (free := shutil.disk_usage(self.mirror).free):
+        free = shutil.disk_usage(self.mirror).free
+        if 2 * size + _FREE_BYTES > free:
             raise NoCapacity(f"the standby's disk has only {mb(free)} free")
         self._used_bytes += size
 
@@ -56,24 +58,29 @@ class Downloads(ForwardingStore):
 
     def __init__(self, remote: RemoteStore, disk: Disk, lane: str) -> None:
         super().__init__(remote)
-        self._spare_share = _SPARE_SHARE * (lane == "work")
+        self._spare_share = _SPARE_SHARE if lane == "work" else 0.0
         self._remote, self._disk, self._folder = remote, disk, disk.partial / lane
         self._open: tuple[str, int, Path | None] = "", 0, None
         """Key and size of the large object that is being read, and a file on this machine that has it."""
 
     async def size(self, key: str) -> int:
-        if not key.endswith(LARGE) or (sha256 := hash_in(key)) is None:
+        sha256 = hash_in(key) if key.endswith(LARGE) else None
+        if sha256 is None:
             return await self._remote.size(key)
         with _own_disk():
-            # A session may name the weights of a release without having them. The store must say so, or they would be kept twice.
-            cached = self._disk.cache / f"{sha256}.safetensors" if key.startswith(WEIGHTS) else self._disk.mirror / key
-            if (file := self._disk.mirror / key).exists() or await asyncio.to_thread(
-                _is_intact, file := cached, sha256
-            ):
-                self._open = key, file.stat().st_size, file
-            else:
-                self._open = key, await self._remote.size(key), None
-        return self._open[1]
+            file = await self._local_file(key, sha256)
+            size = await self._remote.size(key) if file is None else file.stat().st_size
+        self._open = key, size, file
+        return size
+
+    async def _local_file(self, key: str, sha256: str) -> Path | None:
+        """Returns a file with a large object's bytes, in the mirror or in the PNode's weight cache; ``None`` = it must be downloaded."""
+        mirrored = self._disk.mirror / key
+        if mirrored.exists():
+            return mirrored
+        # A session may name the weights of a release without having them. The store must say so, or they would be kept twice.
+        candidate = self._disk.cache / f"{sha256}.safetensors" if key.startswith(WEIGHTS) else mirrored
+        return candidate if await asyncio.to_thread(_is_intact, candidate, sha256) else None
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
         opened, size, file = self._open
@@ -82,7 +89,8 @@ class Downloads(ForwardingStore):
         with _own_disk():
             if not start:
                 await self._disk.claim(size, self._spare_share)
-            if (copied := self._disk.mirror / key).exists():  # A more urgent lane has overtaken this one.
+            copied = self._disk.mirror / key
+            if copied.exists():  # A more urgent lane has overtaken this one.
                 file = copied
             partial = self._folder / key.rpartition("/")[2]
             if file is None:
@@ -97,7 +105,10 @@ class Downloads(ForwardingStore):
         for abandoned in set(self._folder.iterdir()) - {partial}:
             remove(abandoned)
         with open_file(partial, "ab") as file:
-            while file.tell() < end and (piece := await self._remote.piece(key, file.tell())):
+            while file.tell() < end:
+                piece = await self._remote.piece(key, file.tell())
+                if not piece:
+                    break
                 await asyncio.to_thread(file.write, piece)
                 file.flush()
 

@@ -28,7 +28,8 @@ T = TypeVar("T")
 _ROUND_S = 1.0
 """Pause before an address is tried again, and between two looks at the queue."""
 _LISTING_SHARE = 0.05
-"""Ten times that of a local mirror, because most of a remote listing's time is its round trip."""
+"""Largest share of its time that a standby's replication spends listing the store's keys. It is ten times the share of a local mirror,
+because most of a remote listing's time is its round trip."""
 
 
 class Connection(Protocol):
@@ -232,7 +233,11 @@ class Follower:
         self._links[address], self.diverged, self.foreign = link, "", ""
 
     def _publish(self) -> None:
-        (self._linked.set if self._links else self._linked.clear)()
+        """Tells the waiting tasks and the state machine whether the store answers."""
+        if self._links:
+            self._linked.set()
+        else:
+            self._linked.clear()
         if (seen := StoreSeen(addresses=self.addresses, answers=bool(self._links))) != self._seen:
             self._seen = seen
             self.host.post(seen)
@@ -260,7 +265,7 @@ class Follower:
             limits=replace(self.limits, mirror_interval_s=self.limits.standby_interval_s),
             post=self._replicating,
             unix_s=self.unix_s,
-            tell=lambda sentence: None,  # The loss of the store is told, and other problems are reported to it.
+            tell=lambda sentence: None,  # The host reports the store's loss, and `state` has other problems.
             listing_share=_LISTING_SHARE,
             served=self.served,
             reader=reader,
@@ -289,7 +294,8 @@ class Follower:
         while True:
             try:
                 self._waiting = len(await self.mirror.list(QUEUE))
-                if self._waiting and (link := self.link) is not None and self._replication is not None:
+                link = self.link
+                if self._waiting and link is not None and self._replication is not None:
                     await link.during(queue.deliver(self.mirror, link.connection.call, self._replication.has_people))
                     self._waiting = len(await self.mirror.list(QUEUE))
                 self._undelivered = ""

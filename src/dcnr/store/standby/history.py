@@ -21,13 +21,17 @@ def has_replaced(stores: tuple[str, ...], copied: tuple[str, ...]) -> bool:
 
 
 async def lacking(store: Store, stores: tuple[str, ...], mirror: Store, copied: tuple[str, ...]) -> str:
-    """Returns what a store lacks of the mirror's history, in words; '' = nothing. Following it would miss its entries with reused numbers."""
+    """Returns how a store has diverged from the mirror, as a phrase that follows "the store"; '' = it has not. A diverged store reuses the
+    numbers of log entries that the mirror has, so a standby that followed it would miss the new entries."""
     if stores != copied:
         return "is not the one that this standby has copied"
     for prefix in LOGS:
-        for key in (await mirror.list(prefix))[-1:]:
-            if await read(store, key) != await mirror.get(key):
-                return f"lacks {key}, which this standby has copied, as after a restore from a backup"
+        keys = await mirror.list(prefix)
+        if not keys:
+            continue
+        newest = keys[-1]
+        if await read(store, newest) != await mirror.get(newest):
+            return f"lacks {newest}, which this standby has copied, as after a restore from a backup"
     return ""
 
 

@@ -10,8 +10,10 @@ from dcnr.session.standby import FINDING, QUEUE, queue_key
 from dcnr.store.mirror.objects import read
 from dcnr.store.standby.remote import Call
 
-_ENTRIES, _BYTES = 100, 256 << 10
-"""Size from which a delivery takes no further entry: two seconds at 1 Mbit/s."""
+_BATCH_ENTRIES = 100
+"""Most queue entries in one call to the store."""
+_BATCH_BYTES = 256 << 10
+"""Size from which a call to the store takes no further queue entry: two seconds at 1 Mbit/s."""
 
 
 async def of_people(mirror: Store) -> list[str]:
@@ -24,8 +26,9 @@ async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[obje
     they survive the loss of the store too. Findings come last, as the store may refuse one for long. Raises :class:`~dcnr.errors.DCNRError`."""
     keys, batch = await of_people(mirror), list[bytes]()
     for key in keys:
-        batch += filter(None, [await read(mirror, key)])
-        if key == keys[-1] or len(batch) >= _ENTRIES or sum(map(len, batch)) >= _BYTES:
+        if entry := await read(mirror, key):
+            batch.append(entry)
+        if key == keys[-1] or len(batch) >= _BATCH_ENTRIES or sum(map(len, batch)) >= _BATCH_BYTES:
             await call(m.DeliverQueue(entries=tuple(batch)))
             batch.clear()
     if keys and copied is not None:

@@ -19,12 +19,15 @@ Call = Callable[[m.Message], Awaitable[Any]]
 """Makes a unary call and returns its reply. Raises :class:`~dcnr.errors.DCNRError`."""
 
 _READ_BYTES_LEAST = 16 << 10
+"""Size of the first read, and the least one to which reads shrink on a slow connection."""
 _READ_S = 0.5
 """Time that one read should take, so that people's requests on the same connection do not wait long behind it."""
 _AHEAD = 64
 """Most small objects that one read brings along, which saves a round trip for each."""
 _BUCKETS = 8
 """Buckets of keys in one reply: about 100 kB."""
+_ELAPSED_LEAST_S = 1e-6
+"""Least duration that is assumed for a read, because a coarse clock may measure none."""
 
 
 class RemoteStore:
@@ -40,7 +43,7 @@ class RemoteStore:
         self._new: list[str] = []
         """The keys of the small objects that the newest changed listing has added, ascending."""
         self._read: dict[str, m.StoreObject] = {}
-        """The objects of the newest read from their beginning. Copying one asks for its size, its hash and its bytes."""
+        """Cache of the objects that the last read at offset 0 has returned, because copying one asks for its size, its hash and its bytes."""
         self._read_bytes = _READ_BYTES_LEAST
 
     async def size(self, key: str) -> int:
@@ -73,9 +76,10 @@ class RemoteStore:
         began = now()
         message = m.ReadStore(store=self.url, key=key, start=start, length=self._read_bytes, ahead=tuple(ahead))
         objects: tuple[m.StoreObject, ...] = (await self._call(message)).objects
-        await self._pacer.take(size := sum(len(one.data) for one in objects))
+        size = sum(len(one.data) for one in objects)
+        await self._pacer.take(size)
         if 2 * size > self._read_bytes:
-            fitting = int(size * _READ_S / max(now() - began, 1e-6))
+            fitting = int(size * _READ_S / max(now() - began, _ELAPSED_LEAST_S))
             self._read_bytes = min(max(fitting, _READ_BYTES_LEAST), 2 * self._read_bytes, READ_BYTES_MOST)
         if not start:
             self._read = {one.key: one for one in objects}
@@ -93,7 +97,8 @@ class RemoteStore:
         # This method must be the last one, because its name hides the type ``list``.
         self._read = {}
         if prefix not in self._listings:
-            self._listings[prefix] = digest_of(copied := await self._mirror.list(prefix)), copied
+            copied = await self._mirror.list(prefix)
+            self._listings[prefix] = digest_of(copied), copied
         digest, known = self._listings[prefix]
         listing: m.StoreListing = await self._call(m.ListStore(store=self.url, prefix=prefix, digest=digest))
         if not (count := len(listing.buckets)):
@@ -106,7 +111,8 @@ class RemoteStore:
             message = m.ListStore(
                 store=self.url, prefix=prefix, digest=listing.digest, buckets=wanted, bucket_count=count
             )
-            keys.update(found := (await self._call(message)).keys)
+            found = (await self._call(message)).keys
+            keys.update(found)
             await self._pacer.take(sum(map(len, found)))
         self._listings[prefix] = digest_of(keys), sorted(keys)
         if self._listings[prefix][0] != listing.digest:

@@ -17,6 +17,7 @@ from dcnr.store.mirror.objects import exists, read
 from dcnr.store.standby.served import ServedMirror
 
 Turn = Callable[[], Awaitable[object]]
+"""Waits until a lane of low priority may read from the store."""
 
 
 class CurrentCopier(Copier):

@@ -22,6 +22,9 @@ from dcnr.session.standby import KNOWN, StandbysSeen
 from dcnr.store.standby.source import Source
 
 _WATCH_S = 1.0
+"""Interval at which the standbys' states are published and their addresses saved."""
+_PART_CHARACTERS = 20
+"""Length to which the id of a confirmation cuts the name of a part of the store, which a client has chosen."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -45,7 +48,8 @@ class Standbys:
         for peer in self._community.standbys:
             known = self._known.get(peer) or _Standby(state=m.StandbyState(peer=peer))
             state, silent_s = known.state, -1.0 if known.heard_at is None else now - known.heard_at
-            behind_s, age_s = (value + silent_s * (value >= 0) for value in (state.behind_s, state.age_s))
+            # The times have grown since the report, except those that are negative, which means unknown.
+            behind_s, age_s = (value + silent_s if value >= 0 else value for value in (state.behind_s, state.age_s))
             states.append(replace(state, silent_s=silent_s, behind_s=behind_s, age_s=age_s))
         return tuple(states)
 
@@ -74,7 +78,8 @@ class Standbys:
 
     def hold(self, peer: PeerId, copying: tuple[m.HeldCheckpoint, ...]) -> None:
         """Keeps the checkpoints that a standby is copying, and releases those that it has copied."""
-        if (known := self._known.get(peer)) is not None and known.copying != copying:
+        known = self._known.get(peer)
+        if known is not None and known.copying != copying:
             for held in (*(replace(one, step=0) for one in known.copying), *copying):
                 self._post(CommitCopied(session=held.session, step=held.step, standby=peer))
             known.copying = copying
@@ -182,7 +187,8 @@ class WithStandbys:
         if not part or not living:
             return set()
         self._asked += 1
-        given = self._wanted[id := f"{part[:20]}/{self.nonce}-{self._asked}"] = set()
+        id = f"{part[:_PART_CHARACTERS]}/{self.nonce}-{self._asked}"
+        given = self._wanted[id] = set()
         self._notify()
         try:
             await self._until(lambda: living <= given, self.limits.mirror_wait_s + self.limits.dial_timeout_s / 2)

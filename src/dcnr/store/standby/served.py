@@ -26,8 +26,10 @@ class ServedMirror(ForwardingStore):
         """The entries of the store's release log by key, in order."""
 
     async def open(self) -> None:
-        for key in (await self._store.list(standby.RELEASE_LOG))[-1:]:
-            self._set([entry.encode("latin-1") for entry in json.loads(await self._store.get(key))])
+        """Reads the newest saved release log."""
+        if keys := await self._store.list(standby.RELEASE_LOG):
+            entries = json.loads(await self._store.get(keys[-1]))
+            self._set([entry.encode("latin-1") for entry in entries])
 
     async def extend(self, entries: Sequence[bytes]) -> None:
         """Saves and shows a longer release log. It is one object, because an earlier entry may make a release current that is missing."""

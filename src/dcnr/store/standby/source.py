@@ -12,12 +12,15 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 
 READ_BYTES_MOST = 2 << 20
+"""Most bytes of objects in one reply to a standby."""
 _BUCKET_KEYS = 128
 """A listing is compared in buckets of about this many keys, so a new object costs a standby some 10 kB, also among 100,000."""
+_DIGEST_BYTES = 12
+"""Length of the hash of a listing or a bucket. It is short, because a reply has one for each bucket."""
 
 
 def digest_of(keys: Iterable[str]) -> bytes:
-    return hashlib.sha256("\n".join(sorted(keys)).encode()).digest()[:12]
+    return hashlib.sha256("\n".join(sorted(keys)).encode()).digest()[:_DIGEST_BYTES]
 
 
 def in_buckets(keys: Iterable[str], count: int) -> list[list[str]]:
@@ -63,7 +66,8 @@ class Source:
         objects = [m.StoreObject(key=message.key, size_bytes=size, data=data)]
         for key in message.ahead:
             with suppress(NotFound):
-                if len(objects[-1].data) + (size := await store.size(key)) > room:
+                size = await store.size(key)
+                if len(objects[-1].data) + size > room:
                     break
                 room -= len(objects[-1].data)
                 objects.append(m.StoreObject(key=key, size_bytes=size, data=await store.get(key)))

@@ -24,6 +24,7 @@ from dcnr.store.standby.served import ServedMirror
 from dcnr.trust.takeover import has_taken_over
 
 _DECISIONS = (*history.LOGS[:-1], CHARTERS, "community/members/", "community/certificates/")
+"""Key prefixes of the objects that are counted to compare two standbys' copies. The release log is counted as it is served."""
 
 
 def objection(own: m.StandbyCopy, others: Sequence[tuple[str, m.StandbyCopy]], *, diverged: bool) -> str:
@@ -60,19 +61,22 @@ class Takeover:
 
     async def take_over(self, message: m.TakeOver) -> m.StandbyCopy:
         """Raises :class:`Refused` with the reason against a takeover, and the errors of an invalid charter."""
-        self._attempts += bool(message.charters)
+        if not message.charters:  # The client only asks whether a takeover is possible.
+            return await self._check(catch_up=message.catch_up)
+        self._attempts += 1
         try:
             own = await self._check(catch_up=message.catch_up)
-            if message.charters:
-                charters = self._community.charters
-                new = charters.following(message.charters)
-                if not (after := charters.after(new)).takeover or after.orchestrators != (self._key,):
-                    raise Refused("the charter is not one by which this standby takes over")
-                charters.offer(new)
-                self._commit()
+            charters = self._community.charters
+            new = charters.following(message.charters)
+            after = charters.after(new)
+            if not after.takeover or after.orchestrators != (self._key,):
+                raise Refused("the charter is not one by which this standby takes over")
+            charters.offer(new)
+            self._commit()
             return own
         finally:
-            self._attempts -= bool(message.charters) and not has_taken_over(self._community.charters, self._key)
+            if not has_taken_over(self._community.charters, self._key):
+                self._attempts -= 1
 
     async def _check(self, *, catch_up: bool) -> m.StandbyCopy:
         follower = self._follower
