@@ -9,7 +9,6 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 
 from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, StoreUnavailable, Unavailable
-from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls
@@ -19,8 +18,16 @@ from dcnr.store.standby.follower import Follower, StoreLink
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import Takeover
 
-_FORWARDED = (MEMBER_CALLS | BALLOT_CALLS) - {"Register", "GetStatus"}
-"""The unary calls that a standby makes in its own name for its clients."""
+FORWARDED = (
+    *(m.ListNodes, m.ListCredit, m.Certify, m.ListCertificates, m.FollowEvents),
+    *(m.ListNetworks, m.GetNetwork, m.ListReleases, m.SessionQuery, m.ReadSession, m.FollowSession, m.Locate),
+    *(m.FollowReplicas, m.ReportAnswer, m.Generate, m.Forward),
+    *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.GetProvenance),
+    *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
+    *(m.ListDocuments, m.ReadDocuments, m.UploadDocument),
+    *(m.GetTally, m.PrepareBallot, m.CastBallot),
+)
+"""The requests that a standby makes at the store in its own name for its clients: those that every member may make, and ballots."""
 _QUEUED = m.SubmitExamples | m.WithdrawExamples | m.ListSubmissions
 _STORE, _OWN = "store", "own"
 _Updates = asyncio.Queue[tuple[str, m.Message | None]]
@@ -70,7 +77,7 @@ class StandbyCalls:
     async def _routed(self, message: m.Message, local: bool) -> m.Message:
         # While entries wait, the store does not know all submissions, and later withdrawals must not overtake them.
         queued = isinstance(message, _QUEUED) and await queue.of_people(self.follower.mirror)
-        if type(message).__name__ in _FORWARDED and not queued:
+        if isinstance(message, FORWARDED) and not queued:
             try:
                 reply: m.Message = await self.follower.call(message)
                 return reply
