@@ -1,19 +1,49 @@
 // The conversations of the chat page, which stay in this browser's local storage, one item each, and their export file.
-import { useState } from "./vendor/htm-preact.js";
-import { storage, useOtherTabs } from "./drafts.js";
+
+import { draftsOf, storage, useDraft, useOtherTabs } from "./drafts.js";
+import { useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 const FORMAT = "dcnr-conversations";
-// The types of the fields that an import takes. An answer's `first` is the index of the oldest message that the model saw.
-const OF_A_CHAT = { title: "string", system: "string", temperature: "number", think: "boolean", documents: "boolean", at: "number" };
-const OF_A_MESSAGE = { role: "string", content: "string", reasoning: "string", note: "string", error: "string", rating: "string", untrusted: "boolean", first: "number", passages: "object" };
+// The types of the fields that an import takes. An answer's `first` is the index of the oldest message that the model
+// saw.
+const OF_A_CHAT = {
+  title: "string",
+  system: "string",
+  temperature: "number",
+  think: "boolean",
+  documents: "boolean",
+  at: "number",
+};
+const OF_A_MESSAGE = {
+  role: "string",
+  content: "string",
+  reasoning: "string",
+  note: "string",
+  error: "string",
+  rating: "string",
+  untrusted: "boolean",
+  first: "number",
+  passages: "object",
+};
 
-const stored = (prefix) => storage.names(prefix).map(storage.get).filter((chat) => Array.isArray(chat?.messages));
+const stored = (prefix) =>
+  storage
+    .names(prefix)
+    .map(storage.get)
+    .filter((chat) => Array.isArray(chat?.messages));
 
 // A new conversation with the settings of `like`. A `temperature` of null is the model's own.
-export const newChat = (like) => ({ id: `${Date.now()}-${Math.random().toString(36).slice(2)}`, model: "current", system: like?.system ?? "", temperature: like?.temperature ?? null, think: like?.think ?? false, messages: [] });
+const newChat = (like) => ({
+  id: `${Date.now()}-${Math.random().toString(36).slice(2)}`,
+  model: "current",
+  system: like?.system ?? "",
+  temperature: like?.temperature ?? null,
+  think: like?.think ?? false,
+  messages: [],
+});
 
 // Returns a person's conversations, the newest first, a function that saves one, and one that deletes one.
-export function useConversations(person) {
+function useStored(person) {
   const prefix = `dcnr-chat/${person}/`;
   const [chats, setChats] = useState(() => stored(prefix));
   useOtherTabs(() => setChats(stored(prefix)));
@@ -21,7 +51,56 @@ export function useConversations(person) {
     storage.set(prefix + id, chat);
     setChats((old) => old.filter((one) => one.id !== id).concat(chat ?? []));
   }
-  return [[...chats].sort((a, b) => b.at - a.at), (chat, at = Date.now()) => put(chat.id, { ...chat, at }), (id) => put(id)];
+  return [
+    [...chats].sort((a, b) => b.at - a.at),
+    (chat, at = Date.now()) => put(chat.id, { ...chat, at }),
+    (id) => put(id),
+  ];
+}
+
+// Returns a person's `chats`, the open `chat`, and the functions that change them. A new conversation (`isNew`) is only
+// a draft of its settings, until `begin` is called for its first message.
+export function useConversations(me) {
+  const [chats, save, remove] = useStored(me.person ?? "gateway");
+  const [fresh, setFresh] = useState(() => newChat(chats[0]));
+  const [blank, setBlank] = useDraft(me, "new/settings", fresh);
+  const openItem = `dcnr-open/${me.person}`;
+  const [id, setId] = useState(sessionStorage.getItem(openItem) ?? chats[0]?.id);
+  const chat = chats.find((one) => one.id === id) ?? blank;
+  const isNew = chat === blank;
+  useLayoutEffect(() => sessionStorage.setItem(openItem, chat.id), [chat.id]);
+
+  const change = (changes) => (isNew ? setBlank : save)({ ...chat, ...changes });
+  // Opens the conversation with the id `chosen`, or without one a new conversation.
+  function open(chosen) {
+    if (chosen === undefined) setFresh(newChat(chat));
+    setId(chosen);
+  }
+  function begin() {
+    setId(chat.id);
+    setBlank();
+    setFresh(newChat(chat));
+  }
+  function erase(chosen) {
+    const drafts = draftsOf(me, `${chosen}/`);
+    const unsent = drafts.some(storage.get) ? ", with the text that you have not sent" : "";
+    if (!confirm(`Delete this conversation from this browser${unsent}?`)) return;
+    for (const item of drafts) storage.set(item);
+    remove(chosen);
+  }
+  return { chats, chat, isNew, save, change, open, begin, erase };
+}
+
+// Deletes the drafts of a conversation from the message `at` on, before it is asked again. If typed text would be lost,
+// that needs consent. Returns whether the person has given it.
+export function discardFrom(me, chat, at) {
+  const drafts = chat.messages.flatMap((_, place) => (place >= at ? draftsOf(me, `${chat.id}/${place}/`) : []));
+  const ownAnswer =
+    chat.messages.at(-1).rating === "better" || draftsOf(me, `${chat.id}/${chat.messages.length - 1}/`).length > 0;
+  const loss = at + 2 < chat.messages.length ? "The messages after this one" : ownAnswer && "The answer that you wrote";
+  if (loss && !confirm(`${loss} will be deleted. Continue?`)) return false;
+  for (const item of drafts) storage.set(item);
+  return true;
 }
 
 function fieldsOf(given, types, where) {
@@ -35,27 +114,38 @@ function checkedMessage(given, at, where) {
   const message = fieldsOf(given, OF_A_MESSAGE, where);
   const { content, first = 0, passages = [] } = message;
   const role = at % 2 ? "assistant" : "user";
-  if (message.role !== role || content === undefined) throw new Error(`${where}: expected the "role" ${role} and a "content"`);
-  if (first % 2 !== 0 || first < 0 || first > at) throw new Error(`${where}: expected "first" to be the index of an earlier question`);
-  if (!Array.isArray(passages) || !passages.every((id) => typeof id === "string" && /^[\w-]+$/.test(id))) throw new Error(`${where}: expected "passages" to be a list of ids`);
+  if (message.role !== role || content === undefined)
+    throw new Error(`${where}: expected the "role" ${role} and a "content"`);
+  if (first % 2 !== 0 || first < 0 || first > at)
+    throw new Error(`${where}: expected "first" to be the index of an earlier question`);
+  if (!Array.isArray(passages) || !passages.every((id) => typeof id === "string" && /^[\w-]+$/.test(id)))
+    throw new Error(`${where}: expected "passages" to be a list of ids`);
   return message;
 }
 
 // A conversation as it is in a file. It has no id there, so an import cannot replace one.
 function portable(chat, index) {
   const where = `conversation ${index + 1}`;
-  if (!Array.isArray(chat?.messages) || chat.messages.length % 2) throw new Error(`${where}: expected "messages", a list of questions with their answers`);
-  return { ...fieldsOf(chat, OF_A_CHAT, where), messages: chat.messages.map((one, at) => checkedMessage(one, at, `${where}, message ${at + 1}`)) };
+  if (!Array.isArray(chat?.messages) || chat.messages.length % 2)
+    throw new Error(`${where}: expected "messages", a list of questions with their answers`);
+  return {
+    ...fieldsOf(chat, OF_A_CHAT, where),
+    messages: chat.messages.map((one, at) => checkedMessage(one, at, `${where}, message ${at + 1}`)),
+  };
 }
 
 export const exported = (chats) => JSON.stringify({ format: FORMAT, conversations: chats.map(portable) }, null, 2);
 
-// Returns the conversations in an export `file` that `chats` lacks, and how many others it has. Throws an error that says what is wrong.
+// Returns the conversations in an export `file` that `chats` lacks, and how many others it has. Throws an error that
+// says what is wrong.
 export async function imported(file, chats) {
   const content = await new Response(file).json().catch(() => null);
-  if (content?.format !== FORMAT || !Array.isArray(content.conversations)) throw new Error(`the file is ${content ? "not an export of this page" : "not JSON, or incomplete"}`);
+  if (content?.format !== FORMAT || !Array.isArray(content.conversations))
+    throw new Error(`the file is ${content ? "not an export of this page" : "not JSON, or incomplete"}`);
   const textOf = (chat) => JSON.stringify([chat.title, chat.system, chat.messages.map((one) => one.content)]);
   const present = new Set(chats.map(textOf));
-  const added = content.conversations.map((chat, index) => ({ ...newChat(), ...portable(chat, index) })).filter((chat) => !present.has(textOf(chat)));
+  const added = content.conversations
+    .map((chat, index) => ({ ...newChat(), ...portable(chat, index) }))
+    .filter((chat) => !present.has(textOf(chat)));
   return [added, content.conversations.length - added.length];
 }

@@ -10,15 +10,21 @@ const POLL_MS = 15000;
 
 const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
 
-// The addresses of the community's gateways. They are forgotten with the key, so a stranger's link cannot add one for another key.
+// The addresses of the community's gateways. They are forgotten with the key, so a stranger's link cannot add one for
+// another key.
 export const gateways = {
   get: () => localStorage.getItem(GATEWAYS)?.split(" ") ?? [],
-  set: (urls = []) => (urls.length ? localStorage.setItem(GATEWAYS, urls.join(" ")) : localStorage.removeItem(GATEWAYS)),
+  set: (urls = []) =>
+    urls.length ? localStorage.setItem(GATEWAYS, urls.join(" ")) : localStorage.removeItem(GATEWAYS),
 };
 
 export const key = {
   get: () => localStorage.getItem(KEY) ?? "",
-  set: (value) => (gateways.set(), value ? localStorage.setItem(KEY, value) : localStorage.removeItem(KEY)),
+  set(value) {
+    gateways.set();
+    if (value) localStorage.setItem(KEY, value);
+    else localStorage.removeItem(KEY);
+  },
   isPersonal: () => key.get().startsWith("dcnr-person-"),
   // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
   fromLink() {
@@ -32,7 +38,8 @@ export const key = {
 };
 
 export const isOutage = (error) => [undefined, 502, 503, 504].includes(error.status);
-export const outages = new EventTarget(); // It gets an event for each request that fails because the gateway or the store is away.
+// It gets an event for each request that fails because the gateway or the store is away.
+export const outages = new EventTarget();
 
 function reported(error) {
   if (isOutage(error) && error.name !== "AbortError") outages.dispatchEvent(new Event("outage"));
@@ -42,7 +49,8 @@ function reported(error) {
 // Sends a request with the API key. Throws an error with the server's message and `status`.
 export async function ask(path, { body, signal } = {}) {
   const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
-  const [content, type] = body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
+  const [content, type] =
+    body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
   const response = await fetch(path, { headers, signal, ...sent }).catch(reported);
   if (response.ok) return response;
@@ -50,7 +58,8 @@ export async function ask(path, { body, signal } = {}) {
   reported(Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status }));
 }
 
-// Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as during a restart.
+// Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as
+// during a restart.
 export async function send(path, body) {
   for (let failures = 0; ; failures++) {
     try {
@@ -62,7 +71,8 @@ export async function send(path, body) {
   }
 }
 
-// Returns a function that runs `work` unless that is running already, and its state: `busy`, and the message of its `error`.
+// Returns a function that runs `work` unless that is running already, and its state: `busy`, and the message of its
+// `error`.
 export function useAction(work) {
   const [state, setState] = useState({ busy: false });
   const running = useRef(false);
@@ -70,29 +80,39 @@ export function useAction(work) {
     if (running.current) return;
     running.current = true;
     setState({ busy: true });
-    const error = await work(...given).then(() => "", (failure) => failure.message);
+    const error = await work(...given).then(
+      () => "",
+      (failure) => failure.message,
+    );
     running.current = false;
     setState({ busy: false, error });
   }
   return [run, state];
 }
 
-// Calls `poll` now, regularly, and when the tab is shown again; never while it is hidden. It starts anew when `inputs` change.
+// Calls `poll` now, regularly, and when the tab is shown again; never while it is hidden. It starts anew when `inputs`
+// change.
 export function usePolling(poll, inputs) {
   useEffect(() => {
     const whileVisible = () => document.hidden || poll();
     const timer = setInterval(whileVisible, POLL_MS);
     document.addEventListener("visibilitychange", whileVisible);
     whileVisible();
-    return () => (clearInterval(timer), document.removeEventListener("visibilitychange", whileVisible));
+    return () => {
+      clearInterval(timer);
+      document.removeEventListener("visibilitychange", whileVisible);
+    };
   }, inputs);
 }
 
 // The data of each server-sent event. EventSource could not send the key.
 export async function* events(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = "", read; !(read = await reader.read()).done; ) {
-    const lines = (rest + read.value).split("\n");
+  let rest = "";
+  while (true) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const lines = (rest + value).split("\n");
     rest = lines.pop();
     for (const line of lines) if (line.startsWith("data: ") && line !== "data: [DONE]") yield JSON.parse(line.slice(6));
   }
@@ -100,7 +120,8 @@ export async function* events(response) {
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 
-// Applies a JSON merge patch (RFC 7386); unchanged objects keep their identity. Users choose keys, so objects have no prototype.
+// Applies a JSON merge patch (RFC 7386); unchanged objects keep their identity. Users choose keys, so objects have no
+// prototype.
 function merged(old, patch) {
   if (!isObject(patch)) return patch;
   const result = Object.assign(Object.create(null), isObject(old) ? old : null);

@@ -1,22 +1,26 @@
 // A model's answer as Markdown. HTML and images in it stay text, and DOMPurify removes all but a few elements.
+
+import { Cited } from "./sources.js";
 import { html, useMemo, useState } from "./vendor/htm-preact.js";
 import { Marked } from "./vendor/marked.js";
-import { Cited } from "./sources.js";
 
 const CITATION = /(\[\d+(?:, ?\d+)*\])/;
 const escaped = (text) => text.replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
 const marked = new Marked({
   breaks: true,
-  tokenizer: { def: (text) => (/^ *\[\d+\]:/.test(text) ? undefined : false) }, // `[1]: Rules` must not turn citations into links.
+  // `[1]: Rules` must not turn citations into links.
+  tokenizer: { def: (text) => (/^ *\[\d+\]:/.test(text) ? undefined : false) },
   renderer: {
     html: ({ text, block }) => (block ? `<p class="verbatim">${escaped(text)}</p>` : escaped(text)),
-    text: (token) => (token.escaped ? escaped(token.text) : false), // Marked trusts what follows a tag such as <script>.
+    // Marked trusts what follows a tag such as <script>.
+    text: (token) => (token.escaped ? escaped(token.text) : false),
     image: ({ raw }) => escaped(raw), // Loading one would tell another host who has read it.
     checkbox: ({ checked }) => (checked ? "☑ " : "☐ "),
   },
 });
 const ALLOWED = {
-  ALLOWED_TAGS: "p br hr h1 h2 h3 h4 h5 h6 strong em del code pre blockquote ul ol li a table thead tbody tr th td".split(" "),
+  ALLOWED_TAGS:
+    "p br hr h1 h2 h3 h4 h5 h6 strong em del code pre blockquote ul ol li a table thead tbody tr th td".split(" "),
   ALLOWED_ATTR: ["href", "start", "align", "class"],
   ALLOWED_URI_REGEXP: /^(?:https?:|mailto:|\w+$)/i,
 };
@@ -28,17 +32,29 @@ DOMPurify.addHook("afterSanitizeAttributes", (node) => {
 
 // Returns the nodes for a citation such as `[1, 2]`: a button for each number that names one of `sources`.
 function cited(citation, sources) {
-  const button = (number) => Object.assign(document.createElement("button"), { className: "citation", value: number, textContent: `[${number}]` });
+  const button = (number) =>
+    Object.assign(document.createElement("button"), {
+      className: "citation",
+      value: number,
+      textContent: `[${number}]`,
+    });
   const numbers = citation.match(/\d+/g);
-  return numbers.some((number) => sources[number - 1]) ? numbers.map((number) => (sources[number - 1] ? button(number) : `[${number}]`)) : [citation];
+  return numbers.some((number) => sources[number - 1])
+    ? numbers.map((number) => (sources[number - 1] ? button(number) : `[${number}]`))
+    : [citation];
 }
 
-// Citations are added after sanitizing, which allows no button, so a model cannot write one. Nor can a link pose as one.
+// Citations are added after sanitizing, which allows no button, so a model cannot write one. Nor can a link pose as
+// one.
 function cite(body, sources) {
   for (const link of body.querySelectorAll("a"))
-    if (CITATION.test(`[${link.text}]`)) link.replaceWith(`${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`);
+    if (CITATION.test(`[${link.text}]`))
+      link.replaceWith(
+        `${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`,
+      );
   for (const node of [...body.querySelectorAll(":not(a, a *, code)")].flatMap((element) => [...element.childNodes]))
-    if (node instanceof Text) node.replaceWith(...node.data.split(CITATION).flatMap((piece, at) => (at % 2 ? cited(piece, sources) : piece)));
+    if (node instanceof Text)
+      node.replaceWith(...node.data.split(CITATION).flatMap((piece, at) => (at % 2 ? cited(piece, sources) : piece)));
 }
 
 function rendered(text, sources) {
@@ -53,9 +69,16 @@ function rendered(text, sources) {
 
 // Copies a text, and says so on its `button`. Browsers only offer the clipboard API over HTTPS and on loopback.
 export function copy(text, button) {
-  const put = (event) => (event.clipboardData.setData("text/plain", text), event.preventDefault());
+  const put = (event) => {
+    event.clipboardData.setData("text/plain", text);
+    event.preventDefault();
+  };
   if (navigator.clipboard) navigator.clipboard.writeText(text);
-  else document.addEventListener("copy", put), document.execCommand("copy"), document.removeEventListener("copy", put);
+  else {
+    document.addEventListener("copy", put);
+    document.execCommand("copy");
+    document.removeEventListener("copy", put);
+  }
   button.textContent = "Copied";
   setTimeout(() => (button.textContent = "Copy"), 1500);
 }

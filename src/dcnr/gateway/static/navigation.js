@@ -1,8 +1,10 @@
 // The links to the views: tabs if they fit into one row, else a menu whose button names the current view.
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { ask, usePolling } from "./live.js";
 
-// Estimated widths in em, which follow the browser's font size: of brand and connection state, of a tab's padding, of a letter, and of a badge.
+import { ask, usePolling } from "./live.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+
+// Estimated widths in em, which follow the browser's font size: of brand and connection state, of a tab's padding, of a
+// letter, and of a badge.
 const [FRAME, TAB, LETTER, BADGE] = [17, 1, 0.55, 3];
 
 export const reportWaiting = (waiting) => dispatchEvent(new CustomEvent("waiting-reviews", { detail: waiting }));
@@ -14,14 +16,36 @@ export function useBadges(me) {
   const reports = useRef(0);
   const able = Boolean(me) && !me.waits_for;
   // After a failure, a badge stays as it is until the next poll.
-  const get = (path, body, use) => able && ask(path, { body }).then((response) => response.json()).then(use).catch(() => {});
+  const get = (path, body, use) =>
+    able &&
+    ask(path, { body })
+      .then((response) => response.json())
+      .then(use)
+      .catch(() => {});
   usePolling(() => {
     const before = reports.current; // The reply to a review may overtake this one.
-    if (!me?.nobody) get("api/v1/review", { after: Number.MAX_SAFE_INTEGER, documents: true }, (reply) => reports.current === before && setWaiting(reply.waiting));
+    if (!me?.nobody)
+      get(
+        "api/v1/review",
+        { after: Number.MAX_SAFE_INTEGER, documents: true },
+        (reply) => reports.current === before && setWaiting(reply.waiting),
+      );
     get("api/v1/vote", undefined, (tally) => setVoting(tally.outcome === "open"));
   }, [able]);
-  useEffect(() => addEventListener("waiting-reviews", ({ detail }) => (reports.current++, setWaiting(detail))), []);
-  return able ? { ...(waiting > 0 && { review: [waiting, `${waiting} to review`] }), ...(voting && { vote: ["open", "a vote is open"] }) } : {};
+  useEffect(
+    () =>
+      addEventListener("waiting-reviews", ({ detail }) => {
+        reports.current++;
+        setWaiting(detail);
+      }),
+    [],
+  );
+  return able
+    ? {
+        ...(waiting > 0 && { review: [waiting, `${waiting} to review`] }),
+        ...(voting && { vote: ["open", "a vote is open"] }),
+      }
+    : {};
 }
 
 const Badge = ([text, label]) => html`<span class="badge" role="img" aria-label=${label}>${text}</span>`;
@@ -29,7 +53,8 @@ const Badge = ([text, label]) => html`<span class="badge" role="img" aria-label=
 // `views`: pairs of a route and a title. `current`: a route. `badges`: those of `useBadges`.
 export function Navigation({ views, current, badges = {} }) {
   const labels = Object.values(badges).map(([, label]) => label);
-  const room = matchMedia(`(min-width: ${views.reduce((sum, [, title]) => sum + TAB + LETTER * title.length, FRAME + BADGE * labels.length)}em)`);
+  const widthEm = views.reduce((sum, [, title]) => sum + TAB + LETTER * title.length, FRAME + BADGE * labels.length);
+  const room = matchMedia(`(min-width: ${widthEm}em)`);
   const [, redraw] = useState();
   const [open, setOpen] = useState(false);
   const nav = useRef();
@@ -37,22 +62,41 @@ export function Navigation({ views, current, badges = {} }) {
     const listening = new AbortController();
     const { signal } = listening;
     room.addEventListener("change", redraw, { signal });
-    for (const kind of ["pointerdown", "focusin"]) addEventListener(kind, ({ target }) => nav.current.contains(target) || setOpen(false), { signal });
+    for (const kind of ["pointerdown", "focusin"])
+      addEventListener(kind, ({ target }) => nav.current.contains(target) || setOpen(false), { signal });
     return () => listening.abort();
   }, [room.media]);
-  function escape({ key }) {
+  function closeOnEscape({ key }) {
     if (key !== "Escape") return;
     setOpen(false);
     nav.current.querySelector("button")?.focus();
   }
   const title = views.find(([route]) => route === current)?.[1] ?? "Views";
   return html`
-    <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${escape}>
-      ${!room.matches && html`
-        <span class="badges">${badges.review && Badge([`${badges.review[0]} to review`, badges.review[1]])}${badges.vote && Badge(["vote", badges.vote[1]])}</span>
-        <button class="quiet" aria-label="Views: ${[title, ...labels].join(", ")}" aria-expanded=${String(open)} onClick=${() => setOpen(!open)}>${title}</button>`}
+    <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${closeOnEscape}>
+      ${
+        !room.matches &&
+        html`
+          <span class="badges">
+            ${badges.review && Badge([`${badges.review[0]} to review`, badges.review[1]])}
+            ${badges.vote && Badge(["vote", badges.vote[1]])}
+          </span>
+          <button
+            class="quiet"
+            aria-label="Views: ${[title, ...labels].join(", ")}"
+            aria-expanded=${String(open)}
+            onClick=${() => setOpen(!open)}
+          >
+            ${title}
+          </button>`
+      }
       <div hidden=${!room.matches && !open} onClick=${() => setOpen(false)}>
-        ${views.map(([route, text]) => html`<a href="#/${route}" aria-current=${route === current && "page"}>${text}${badges[route] && Badge(badges[route])}</a>`)}
+        ${views.map(
+          ([route, text]) => html`
+            <a href="#/${route}" aria-current=${route === current && "page"}>
+              ${text}${badges[route] && Badge(badges[route])}
+            </a>`,
+        )}
       </div>
     </nav>`;
 }

@@ -1,9 +1,10 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
-import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
+
 import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Banner, Card, Empty, Failure, Header } from "./parts.js";
 import { OtherGateways, useOutage } from "./standbys.js";
+import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Chat } from "./views/chat.js";
 import { Datasets } from "./views/datasets.js";
 import { Documents } from "./views/documents.js";
@@ -19,17 +20,24 @@ import { Runs } from "./views/runs.js";
 import { Vote } from "./views/vote.js";
 import { duration, sentence } from "./words.js";
 
-// Shows a view once the key's profile has arrived. In a community, a key of the gateway is `nobody`, which only some views accept.
-const personal = (View, { anybody = false, wide = false } = {}) => ({ profile: { me, error, load }, ...rest }) => {
-  useEffect(() => void (me || load()), []);
-  if (error) return html`<${Card}><${Failure} error=${error} /><button class="quiet start" onClick=${load}>Try again</button><//>`;
-  if (!me || (me.nobody && !anybody)) return html`<${Empty}>${sentence(me?.nobody) ?? "Connecting…"}<//>`;
-  return wide ? html`<${View} me=${me} ...${rest} />` : html`<div class="column reading"><${View} me=${me} /></div>`;
-};
+// Shows a view once the key's profile has arrived. In a community, a key of the gateway is `nobody`, which only some
+// views accept.
+const personal =
+  (View, { anybody = false, wide = false } = {}) =>
+  ({ profile: { me, error, load }, ...rest }) => {
+    useEffect(() => void (me || load()), []);
+    if (error)
+      return html`
+        <${Card}><${Failure} error=${error} /><button class="quiet start" onClick=${load}>Try again</button><//>`;
+    if (!me || (me.nobody && !anybody)) return html`<${Empty}>${sentence(me?.nobody) ?? "Connecting…"}<//>`;
+    return wide ? html`<${View} me=${me} ...${rest} />` : html`<div class="column reading"><${View} me=${me} /></div>`;
+  };
 
 function LiveTotals() {
   const { state, broken } = useLive(0);
-  return state?.totals && !broken ? html`<${Totals} totals=${state.totals} />` : html`<${Empty}>${broken || "Connecting…"}<//>`;
+  return state?.totals && !broken
+    ? html`<${Totals} totals=${state.totals} />`
+    : html`<${Empty}>${broken || "Connecting…"}<//>`;
 }
 
 // Title and view by route, in the order of the navigation. The first one is the default.
@@ -66,31 +74,50 @@ function useView(views, main, profile) {
     if (moved.current) scrollTo(0, 0);
     moved.current = true;
   }, [route, subject]);
-  const navigation = html`<${Navigation} views=${Object.entries(views).map(([one, [text]]) => [one, text])} current=${route} badges=${useBadges(profile.me)} />`;
+  const navigation = html`
+    <${Navigation}
+      views=${Object.entries(views).map(([one, [text]]) => [one, text])}
+      current=${route}
+      badges=${useBadges(profile.me)}
+    />`;
   return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation];
 }
 
 // The profile of the key, which `load` fetches and `keep` replaces.
 function useProfile() {
   const [me, setMe] = useState(null);
-  const keep = (profile) => (gateways.set(profile.gateways), setMe(profile));
+  const keep = (profile) => {
+    gateways.set(profile.gateways);
+    setMe(profile);
+  };
   const [load, { error }] = useAction(async () => keep(await send("api/v1/me")));
   return { me, error: !me && error, load, keep };
 }
 
 function Condition({ state, broken, all }) {
   if (broken) return html`<${Banner} tone="bad" title=${broken}>What you see may be old. Trying again…<//>`;
-  if (state?.away) return html`<${Banner} tone="bad" title=${sentence(state.away)}>What you see may be old. Trying again…<//>`;
+  if (state?.away)
+    return html`<${Banner} tone="bad" title=${sentence(state.away)}>What you see may be old. Trying again…<//>`;
   if (!state?.problems) return null;
-  const incidents = state.incidents.filter((one, age) => !one.settled || (all && age < 2 && state.unix_s - one.unix_s < INCIDENT_S));
+  const incidents = state.incidents.filter(
+    (one, age) => !one.settled || (all && age < 2 && state.unix_s - one.unix_s < INCIDENT_S),
+  );
   return html`
-    ${state.waits_for && html`<${Banner} tone="warning" title="This standby serves by itself.">Training, decisions and the list of runs wait for ${state.waits_for}.<//>`}
+    ${
+      state.waits_for &&
+      html`
+        <${Banner} tone="warning" title="This standby serves by itself.">
+          Training, decisions and the list of runs wait for ${state.waits_for}.
+        <//>`
+    }
     ${state.problems.map((text) => html`<${Banner} tone="bad" title="This needs attention.">${text}<//>`)}
     ${incidents.map(
       (one) => html`
         <${Banner} tone=${one.settled ? "good" : "warning"} title="${one.name} dropped out.">
           ${one.text}${" "}
-          <span class="muted">${sentence(one.reason)} <span aria-hidden="true">${duration(state.unix_s - one.unix_s)} ago.</span></span>
+          <span class="muted">
+            ${sentence(one.reason)} <span aria-hidden="true">${duration(state.unix_s - one.unix_s)} ago.</span>
+          </span>
         <//>`,
     )}`;
 }
@@ -101,15 +128,16 @@ function Dashboard({ attempt, onKey }) {
   const [route, view, navigation] = useView(OF_THE_GATEWAY, main, profile);
   useEffect(() => void (state?.keyed && profile.load()), [state?.keyed]);
   const live = state && !broken && !state.away;
+  function content() {
+    if (!state?.totals) return html`<${Empty}>Connecting…<//>`;
+    if (state.keyed) return view({ state, live });
+    return html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`;
+  }
   return html`
     <${Header} live=${live}>${state?.keyed && navigation}<//>
     <main ref=${main} tabindex="-1">
       <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${route === ""} /></div>
-      ${!state?.totals
-        ? html`<${Empty}>Connecting…<//>`
-        : state.keyed
-          ? view({ state, live })
-          : html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`}
+      ${content()}
     </main>`;
 }
 
@@ -131,8 +159,14 @@ function Page() {
   const [attempt, setAttempt] = useState(0);
   const [, setHash] = useState();
   const onKey = () => setAttempt((old) => old + 1);
-  useEffect(() => addEventListener("hashchange", () => (key.fromLink() && onKey(), setHash(location.hash))), []);
-  return key.isPersonal() ? html`<${PersonalPage} key=${attempt} onKey=${onKey} />` : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;
+  function onHashChange() {
+    if (key.fromLink()) onKey();
+    setHash(location.hash);
+  }
+  useEffect(() => addEventListener("hashchange", onHashChange), []);
+  return key.isPersonal()
+    ? html`<${PersonalPage} key=${attempt} onKey=${onKey} />`
+    : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;
 }
 
 key.fromLink();

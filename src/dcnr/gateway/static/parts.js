@@ -2,7 +2,18 @@
 import { html, useState } from "./vendor/htm-preact.js";
 import { number, sentence } from "./words.js";
 
-const COLOURS = ["#3b82f6", "#f59e0b", "#14b8a6", "#a855f7", "#ec4899", "#84cc16", "#06b6d4", "#b45309", "#6366f1", "#f97316"];
+const COLOURS = [
+  "#3b82f6",
+  "#f59e0b",
+  "#14b8a6",
+  "#a855f7",
+  "#ec4899",
+  "#84cc16",
+  "#06b6d4",
+  "#b45309",
+  "#6366f1",
+  "#f97316",
+];
 export const colour = (number) => (number === undefined ? "#8a93a3" : COLOURS[number % COLOURS.length]);
 
 export const Dot = ({ number, hollow }) =>
@@ -15,18 +26,25 @@ export const Card = ({ title, aside, name = "", children }) => html`
 
 // A notice. `tone`: good, warning or bad.
 export const Banner = ({ tone, title, children }) => html`
-  <div class="banner ${tone}"><p><strong>${title}</strong>${" "}${children}</p></div>`;
+  <div class="banner ${tone}"><p><strong>${title}</strong> ${children}</p></div>`;
 
 // Pairs of a name and a value; those without a value are left out.
 export const Facts = ({ rows, large }) => html`
   <dl class=${large ? "figures" : "facts"}>
-    ${rows.filter(([, value]) => value).map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}
+    ${rows
+      .filter(([, value]) => value)
+      .map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}
   </dl>`;
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
+// Not a text in the template, whose line break would show in a card that preserves whitespace.
+const UNTRUSTED =
+  "An untrusted machine has computed this answer: " +
+  "no operator of the community vouches for it, and only some of its answers are checked.";
+
 // Says that an answer has the field `uncertified`.
-export const Untrusted = () => html`<p class="note untrusted">An untrusted machine has computed this answer: no operator of the community vouches for it, and only some of its answers are checked.</p>`;
+export const Untrusted = () => html`<p class="note untrusted">${UNTRUSTED}</p>`;
 
 export const Failure = ({ error }) => (error ? html`<p class="error" role="alert">${sentence(error)}</p>` : null);
 
@@ -46,17 +64,28 @@ export const Table = ({ label, head, children }) => html`
 // Pagination: returns the first items, and a button for more. Drawing thousands every second would be slow.
 export function useSome(things, step) {
   const [most, setMost] = useState(step);
-  const more = html`<button class="more" onClick=${() => setMost(most + step)}>Show more of ${number(things.length)}</button>`;
+  const more = html`
+    <button class="more" onClick=${() => setMost(most + step)}>Show more of ${number(things.length)}</button>`;
   return [things.slice(0, most), things.length > most && more];
 }
 
-export const Search = ({ label, value, onInput }) =>
-  html`<input type="search" aria-label=${label} placeholder=${label} value=${value} onInput=${(event) => onInput(event.target.value)} />`;
+export const Search = ({ label, value, onInput }) => html`
+  <input
+    type="search"
+    aria-label=${label}
+    placeholder=${label}
+    value=${value}
+    onInput=${(event) => onInput(event.target.value)}
+  />`;
 
 // The top bar. It ends with the name of a person (`who`), or else with the state of the connection.
 export const Header = ({ live, who, children }) => html`
   <header class="top">
     <span class="brand"><img src="static/icon.svg" alt="" width="24" height="24" />DCNR</span>
     ${children}
-    ${who === undefined ? html`<span class="pulse ${live ? "on" : ""}">${live ? "Live" : "Not connected"}</span>` : html`<span class="who">${who}</span>`}
+    ${
+      who === undefined
+        ? html`<span class="pulse ${live ? "on" : ""}">${live ? "Live" : "Not connected"}</span>`
+        : html`<span class="who">${who}</span>`
+    }
   </header>`;

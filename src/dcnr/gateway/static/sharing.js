@@ -1,16 +1,20 @@
 // The dialog in which a person sees exactly what a submission shares and with whom, and the display of an example.
-import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+
 import { useDraft } from "./drafts.js";
 import { send, useAction } from "./live.js";
 import { Failure } from "./parts.js";
 import { Passages } from "./sources.js";
+import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, number } from "./words.js";
 
 const SHOWN = 3;
 const ROLES = { system: "System prompt", user: "Question", assistant: "Earlier answer" };
-const TO_CORRECT = "Every member sees this among the answers to correct, without your name. A correction copies it, and stays if you withdraw yours.";
+const TO_CORRECT =
+  "Every member sees this among the answers to correct, without your name. " +
+  "A correction copies it, and stays if you withdraw yours.";
 
-const Text = ({ label, tone = "", children }) => html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
+const Text = ({ label, tone = "", children }) =>
+  html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
 
 // An example as plain text, which is what the model is trained on.
 export const Example = ({ example }) =>
@@ -24,21 +28,32 @@ export const Example = ({ example }) =>
       </div>`
     : html`<p class="error">The store has lost this text.</p>`;
 
+function readers({ community, approvals }) {
+  if (!community) return "whoever runs this network or one of its machines.";
+  const reviewers = approvals ? `the other people of ${community}, who review it without your name; ` : "";
+  const producers = "those who run the community, who can tell that it is yours";
+  return `${reviewers}${producers}; and, once it is in a dataset, every member.`;
+}
+
 const Audience = ({ me }) => html`
   <ul class="audience">
-    <li><b>Who sees it:</b> ${me.community
-      ? `${me.approvals ? `the other people of ${me.community}, who review it without your name; ` : ""}those who run the community, who can tell that it is yours; and, once it is in a dataset, every member.`
-      : "whoever runs this network or one of its machines."} Voters may be shown its question.</li>
+    <li><b>Who sees it:</b> ${readers(me)} Voters may be shown its question.</li>
     <li><b>You can withdraw it</b> under Examples. That deletes the text, also from the backup copy.</li>
-    <li><b>What withdrawal cannot undo:</b> datasets that were already made or exported keep it, every member can read those, and trained weights keep what they learned.</li>
+    <li>
+      <b>What withdrawal cannot undo:</b> datasets that were already made or exported keep it, every member can read
+      those, and trained weights keep what they learned.
+    </li>
   </ul>`;
 
-// Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or false if the person has cancelled,
-// or nothing if the browser has closed the dialog, as it does at the second Escape.
+// Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or false if the person
+// has cancelled, or nothing if the browser has closed the dialog, as it does at the second Escape.
 export function Sharing({ me, examples, ready = true, edited = false, onClose, children }) {
   const dialog = useRef();
   const [all, setAll] = useState(false);
-  const more = !all && examples.length > SHOWN && html`<button class="more" onClick=${() => setAll(true)}>Show all ${number(examples.length)}</button>`;
+  const more =
+    !all &&
+    examples.length > SHOWN &&
+    html`<button class="more" onClick=${() => setAll(true)}>Show all ${number(examples.length)}</button>`;
   const [submit, { busy, error }] = useAction(async () => onClose(await send("api/v1/submissions", { examples })));
   useLayoutEffect(() => {
     dialog.current.showModal();
@@ -46,8 +61,12 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
     dialog.current.scrollTop = 0;
   }, []);
   const cancel = () => (!edited || confirm("Discard your answer?")) && onClose(false);
+  function onEscape(event) {
+    event.preventDefault();
+    cancel();
+  }
   return html`
-    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${(event) => (event.preventDefault(), cancel())}>
+    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${onEscape}>
       <h2 tabindex="-1">Share ${examples.length === 1 ? "this example" : count(examples.length, "example")}?</h2>
       <div class="sheet">
         ${children}
@@ -67,11 +86,16 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
 function fitted(me, example) {
   const prompt = [...example.prompt];
   const oldest = prompt[0].role === "system" ? 1 : 0;
-  while (prompt.length > oldest + 2 && new TextEncoder().encode(JSON.stringify({ ...example, prompt })).length > me.example_bytes) prompt.splice(oldest, 2);
+  while (
+    prompt.length > oldest + 2 &&
+    new TextEncoder().encode(JSON.stringify({ ...example, prompt })).length > me.example_bytes
+  )
+    prompt.splice(oldest, 2);
   return { ...example, prompt };
 }
 
-// The dialog for a better answer than `example.rejected`, which is kept as the `draft` of that name. `onClose` also gets the answer.
+// The dialog for a better answer than `example.rejected`, which is kept as the `draft` of that name. `onClose` also
+// gets the answer.
 export function Correction({ me, draft, example, onClose, children }) {
   const [better, setBetter] = useDraft(me, draft, example.rejected);
   const ready = !["", example.rejected.trim()].includes(better.trim());
@@ -80,9 +104,25 @@ export function Correction({ me, draft, example, onClose, children }) {
     onClose(reply, better.trim());
   }
   return html`
-    <${Sharing} me=${me} examples=${[fitted(me, { ...example, chosen: ready ? better : "" })]} ready=${ready} edited=${better !== example.rejected} onClose=${close}>
-      <label class="field">Better answer<textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} /></label>
-      ${example.passages?.length > 0 && html`<div><p class="muted note">Cite a passage by its number, as in [1].</p><${Passages} ids=${example.passages} open /></div>`}
+    <${Sharing}
+      me=${me}
+      examples=${[fitted(me, { ...example, chosen: ready ? better : "" })]}
+      ready=${ready}
+      edited=${better !== example.rejected}
+      onClose=${close}
+    >
+      <label class="field">
+        Better answer
+        <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
+      </label>
+      ${
+        example.passages?.length > 0 &&
+        html`
+          <div>
+            <p class="muted note">Cite a passage by its number, as in [1].</p>
+            <${Passages} ids=${example.passages} open />
+          </div>`
+      }
       ${children}
     <//>`;
 }
@@ -92,14 +132,38 @@ export function Rating({ me, draft, messages, rating, onClose }) {
   const [earlier, { content, passages, corrects }] = [messages.slice(0, -1), messages.at(-1)];
   const answers = earlier.filter((one) => one.role === "assistant");
   // Earlier answers come without their passages, so they would teach the model to cite what it has not read.
-  const [whole, setWhole] = useState(answers.every((one) => ["good", "better"].includes(one.rating) && !one.passages?.length));
-  const prompt = earlier.filter((one, at) => whole || one.role === "system" || at === earlier.length - 1).map(({ role, content }) => ({ role, content }));
-  const example = { prompt, chosen: "", rejected: "", [rating === "good" ? "chosen" : "rejected"]: content, ...(passages?.length && { passages }) };
-  const choice = answers.length > 0 && html`
-    <label class="check"><input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> Include the earlier messages, as far as the model saw them and they fit. The model learns their answers too.</label>`;
-  if (rating === "better") return html`<${Correction} me=${me} draft=${draft} example=${{ ...example, corrects }} onClose=${onClose}>${choice}<//>`;
-  return html`<${Sharing} me=${me} examples=${[fitted(me, example)]} onClose=${onClose}>${rating === "bad" && TO_CORRECT}${choice}<//>`;
+  const [whole, setWhole] = useState(
+    answers.every((one) => ["good", "better"].includes(one.rating) && !one.passages?.length),
+  );
+  const prompt = earlier
+    .filter((one, at) => whole || one.role === "system" || at === earlier.length - 1)
+    .map(({ role, content }) => ({ role, content }));
+  const example = {
+    prompt,
+    chosen: "",
+    rejected: "",
+    [rating === "good" ? "chosen" : "rejected"]: content,
+    ...(passages?.length && { passages }),
+  };
+  const choice =
+    answers.length > 0 &&
+    html`
+      <label class="check">
+        <input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> Include the earlier messages, as
+        far as the model saw them and they fit. The model learns their answers too.
+      </label>`;
+  if (rating === "better")
+    return html`
+      <${Correction} me=${me} draft=${draft} example=${{ ...example, corrects }} onClose=${onClose}>${choice}<//>`;
+  return html`
+    <${Sharing} me=${me} examples=${[fitted(me, example)]} onClose=${onClose}>
+      ${rating === "bad" && TO_CORRECT}${choice}
+    <//>`;
 }
 
-export const thanks = (reply) =>
-  reply.new ? `Submitted${reply.new > 1 ? ` ${count(reply.new, "example")}` : ""}${reply.approvals ? " for review" : ""}. ${reply.waiting ? "It waits at this standby until the community's store is back. " : ""}Thank you!` : "You had submitted that already.";
+export function thanks(reply) {
+  if (!reply.new) return "You had submitted that already.";
+  const what = reply.new > 1 ? ` ${count(reply.new, "example")}` : "";
+  const waits = reply.waiting ? "It waits at this standby until the community's store is back. " : "";
+  return `Submitted${what}${reply.approvals ? " for review" : ""}. ${waits}Thank you!`;
+}

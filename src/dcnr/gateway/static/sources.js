@@ -1,16 +1,22 @@
-// The passages of documents that an answer is based on. A source is a passage with its document, or null if that was removed.
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+// The passages of documents that an answer is based on. A source is a passage with its document, or null if that was
+// removed.
+
 import { send } from "./live.js";
 import { Failure } from "./parts.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const IDS_PER_REQUEST = 50;
-const known = new Map(); // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
+// Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
+const known = new Map();
 const wanted = new Set();
 let loading = Promise.resolve();
 addEventListener("hashchange", () => known.clear());
 
 // Returns the ids of sources that have just arrived, which then need no request.
-export const idsOf = (sources) => sources.map((one) => (known.set(one.id, one), one.id));
+export function idsOf(sources) {
+  for (const one of sources) known.set(one.id, one);
+  return sources.map((one) => one.id);
+}
 
 // Passages are loaded together, in few requests and one after the other, because a person's requests are limited.
 async function loadWanted() {
@@ -19,7 +25,9 @@ async function loadWanted() {
   while (missing.length) {
     const ids = missing.splice(0, IDS_PER_REQUEST);
     const { sources, indexing } = await send(`api/v1/passages?ids=${encodeURIComponent(ids)}`);
-    ids.forEach((id, at) => (sources[at] || !indexing) && known.set(id, sources[at])); // While indexing, a missing one may still come.
+    for (const [at, id] of ids.entries()) {
+      if (sources[at] || !indexing) known.set(id, sources[at]); // While indexing, a missing one may still come.
+    }
   }
 }
 
@@ -31,20 +39,35 @@ export function usePassages(ids = []) {
     if (complete) return;
     for (const id of ids) wanted.add(id);
     loading = loading.then(loadWanted).catch(() => {});
-    loading.then(() => setOutcome({ error: ids.some((id) => !known.has(id)) && "the passages are not available now: reload the page later" }));
+    loading.then(() =>
+      setOutcome({
+        error: ids.some((id) => !known.has(id)) && "the passages are not available now: reload the page later",
+      }),
+    );
   }, [String(ids), complete]);
   return complete ? { sources: ids.map((id) => known.get(id)) } : { error };
 }
 
-const placeOf = ({ title, name, heading, page }) => [title || name, heading !== title && heading, page && `page ${page}`].filter(Boolean).join(" · ");
+const placeOf = ({ title, name, heading, page }) =>
+  [title || name, heading !== title && heading, page && `page ${page}`].filter(Boolean).join(" · ");
 
 // The numbered list of an answer's sources, each of which opens its passage.
 export const Sources = ({ sources, open = false }) =>
-  sources?.length > 0 && html`
+  sources?.length > 0 &&
+  html`
     <ol class="sources" aria-label="Sources">
-      ${sources.map((one, at) => one
-        ? html`<li key=${one.id}><details open=${open}><summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary><p class="verbatim" dir="auto">${one.text}</p><span class="muted note" dir="auto">${one.name}</span></details></li>`
-        : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`)}
+      ${sources.map((one, at) =>
+        one
+          ? html`
+            <li key=${one.id}>
+              <details open=${open}>
+                <summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary>
+                <p class="verbatim" dir="auto">${one.text}</p>
+                <span class="muted note" dir="auto">${one.name}</span>
+              </details>
+            </li>`
+          : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`,
+      )}
     </ol>`;
 
 export function Passages({ ids, open }) {

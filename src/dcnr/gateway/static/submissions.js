@@ -1,14 +1,19 @@
 // What the views of authors, reviewers and producers share: a submission, lists of them, and the dialog for a reason.
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+
 import { useDraft } from "./drafts.js";
 import { useAction } from "./live.js";
 import { Failure, Search, useSome } from "./parts.js";
 import { Example } from "./sharing.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, moment } from "./words.js";
 
 export const STATUS = {
-  waiting: ["", "Waits for the store"], pending: ["starting", "Waits for review"], approved: ["finished", "Approved"],
-  rejected: ["failed", "Rejected"], removed: ["failed", "Removed"], withdrawn: ["stopped", "Text deleted"],
+  waiting: ["", "Waits for the store"],
+  pending: ["starting", "Waits for review"],
+  approved: ["finished", "Approved"],
+  rejected: ["failed", "Rejected"],
+  removed: ["failed", "Removed"],
+  withdrawn: ["stopped", "Text deleted"],
 };
 const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplicate"];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
@@ -17,18 +22,34 @@ const PASSAGES_AT_ONCE = 10;
 // A document's passages as plain text. Lists only have the first one.
 export function DocumentText({ document: { name, title, passages, count: total = passages.length } }) {
   const [wanted, setWanted] = useState("");
-  const found = passages.filter(({ heading, text }) => `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()));
+  const found = passages.filter(({ heading, text }) =>
+    `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()),
+  );
   const [shown, more] = useSome(found, PASSAGES_AT_ONCE);
   return html`
     <div class="example">
-      <p><b><bdi>${title}</bdi></b> <span class="muted note"><bdi>${name}</bdi>, ${wanted && `${found.length} of `}${count(total, "passage")}</span></p>
-      ${passages.length > PASSAGES_AT_ONCE && html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`}
-      ${shown.map(({ heading, page, text }) => html`<div class="said"><b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b><p dir="auto">${text}</p></div>`)}${more}
+      <p>
+        <b><bdi>${title}</bdi></b>${" "}
+        <span class="muted note"><bdi>${name}</bdi>, ${wanted && `${found.length} of `}${count(total, "passage")}</span>
+      </p>
+      ${
+        passages.length > PASSAGES_AT_ONCE &&
+        html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`
+      }
+      ${shown.map(
+        ({ heading, page, text }) => html`
+          <div class="said">
+            <b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b><p dir="auto">${text}</p>
+          </div>`,
+      )}
+      ${more}
     </div>`;
 }
 
 export const Content = ({ one }) =>
-  one.document ? html`<${DocumentText} key=${one.id} document=${one.document} />` : one.status !== "withdrawn" && html`<${Example} example=${one.example} />`;
+  one.document
+    ? html`<${DocumentText} key=${one.id} document=${one.document} />`
+    : one.status !== "withdrawn" && html`<${Example} example=${one.example} />`;
 
 // An entry of a list. `actions`: buttons for its first row. `children` follow its content.
 export const Submission = ({ one, actions, children }) => html`
@@ -42,7 +63,8 @@ export const Submission = ({ one, actions, children }) => html`
   </article>`;
 
 // A list whose pages `fetchPage(last)` returns, given the last submission so far. It starts anew when `inputs` change.
-// Returns the newest page with all submissions so far, the end of the list, and a function that replaces the submissions and loads more.
+// Returns the newest page with all submissions so far, the end of the list, and a function that replaces the
+// submissions and loads more.
 export function usePages(fetchPage, inputs) {
   const [{ list, error }, setState] = useState({});
   const newest = useRef(0);
@@ -50,7 +72,12 @@ export function usePages(fetchPage, inputs) {
     const [request, shown] = [++newest.current, old?.submissions ?? []];
     const outcome = await fetchPage(shown.at(-1)).then(
       // The numbers of examples that wait at a standby change when an older one is withdrawn.
-      (page) => ({ list: { ...page, submissions: [...shown, ...page.submissions.filter(({ id }) => !shown.some((one) => one.id === id))] } }),
+      (page) => ({
+        list: {
+          ...page,
+          submissions: [...shown, ...page.submissions.filter(({ id }) => !shown.some((one) => one.id === id))],
+        },
+      }),
       (failure) => ({ list: old, error: failure.message }),
     );
     if (request === newest.current) setState(outcome);
@@ -58,8 +85,16 @@ export function usePages(fetchPage, inputs) {
   useEffect(() => void load(), inputs);
   const end = html`
     ${!list && !error && html`<p class="empty">Loading…</p>`}<${Failure} error=${error} />
-    ${(error || list?.more) && html`<button class="more" onClick=${() => load(list)}>${error ? "Try again" : "Show more"}</button>`}`;
-  return [list, end, (submissions, reload = true) => (reload ? load({ ...list, submissions }) : setState({ list: { ...list, submissions } }))];
+    ${
+      (error || list?.more) &&
+      html`<button class="more" onClick=${() => load(list)}>${error ? "Try again" : "Show more"}</button>`
+    }`;
+  return [
+    list,
+    end,
+    (submissions, reload = true) =>
+      reload ? load({ ...list, submissions }) : setState({ list: { ...list, submissions } }),
+  ];
 }
 
 // Asks for the reason of an `action`, such as "Reject", on the submission `id`. It stays open if `onReason` fails.
@@ -68,15 +103,30 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
   const [typed, setTyped] = useDraft(me, `reason/${id}`);
   const [submit, { busy, error }] = useAction(async (chosen) => {
     await onReason([chosen, typed.trim()].filter(Boolean).join(": "));
-    setTyped(), onClose();
+    setTyped();
+    onClose();
   });
   useLayoutEffect(() => dialog.current.showModal(), []);
   return html`
     <dialog ref=${dialog} aria-label=${action} onClose=${onClose}>
       <h2>${action}: why?</h2>
-      <p class="muted">${children} The author sees the reason, but not your name. It stays in the log, so quote nothing private.</p>
-      <div class="row verdicts">${REASONS.map((text) => html`<button class="quiet" disabled=${busy} onClick=${() => submit(text)}>${text}</button>`)}</div>
-      <label class="field">Or in your own words<textarea rows="2" maxlength=${REASON_CHARACTERS} value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>
+      <p class="muted">
+        ${children} The author sees the reason, but not your name. It stays in the log, so quote nothing private.
+      </p>
+      <div class="row verdicts">
+        ${REASONS.map(
+          (text) => html`<button class="quiet" disabled=${busy} onClick=${() => submit(text)}>${text}</button>`,
+        )}
+      </div>
+      <label class="field">
+        Or in your own words
+        <textarea
+          rows="2"
+          maxlength=${REASON_CHARACTERS}
+          value=${typed}
+          onInput=${(event) => setTyped(event.target.value)}
+        />
+      </label>
       <${Failure} error=${error} />
       <div class="row end">
         <button class="quiet" onClick=${onClose}>Cancel</button>
@@ -86,4 +136,5 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
 }
 
 // Says which datasets keep the text of a submission that was removed or withdrawn.
-export const keptBy = ({ datasets = [] }) => (datasets.length ? ` These datasets still hold its text: ${datasets.join(", ")}.` : "");
+export const keptBy = ({ datasets = [] }) =>
+  datasets.length ? ` These datasets still hold its text: ${datasets.join(", ")}.` : "";

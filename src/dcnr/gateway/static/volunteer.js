@@ -1,13 +1,25 @@
 // The volunteer's dashboard, of `dcnr join --http`: what this machine does, and what its volunteer lets it do.
-import { html, render, useState } from "./vendor/htm-preact.js";
+
 import { ask, useLive } from "./live.js";
 import { Banner, Card, Empty, Facts, Header } from "./parts.js";
+import { html, render, useState } from "./vendor/htm-preact.js";
 import { bytes, count, duration, flop, moment, sentence } from "./words.js";
 
 const SWITCHES = [
   ["mains_only", "Only on mains power"],
   ["idle_only", "Only while other programs leave the processor idle"],
   ["keep_awake", "Keep this machine awake while it computes"],
+];
+
+// The limits that are typed as text: name, title, hint, and what an empty field means.
+const textFields = (state) => [
+  ["cpu", "Share of processor time", "such as 50%", "100%"],
+  ["memory", "Memory", `this machine has ${bytes(state.total_bytes)}`, bytes(state.memory_bytes)],
+  ["disk", "Disk space", "such as 20GiB", "default"],
+  ["traffic", "Traffic per month", "such as 100GiB", "unlimited"],
+  ["up", "Upload per second", "such as 500KiB", "unlimited"],
+  ["down", "Download per second", "such as 2MiB", "unlimited"],
+  ["hours", "Hours", "such as mon-fri 18-8; sat-sun", "all"],
 ];
 
 function Limits({ state, fixed, change, onRestart }) {
@@ -26,87 +38,162 @@ function Limits({ state, fixed, change, onRestart }) {
       if (Number(threads) !== state.threads) onRestart();
     });
   }
-  const fields = [
-    ["cpu", "Share of processor time", "such as 50%", "100%"],
-    ["memory", "Memory", `this machine has ${bytes(state.total_bytes)}`, bytes(state.memory_bytes)],
-    ["disk", "Disk space", "such as 20GiB", "default"],
-    ["traffic", "Traffic per month", "such as 100GiB", "unlimited"],
-    ["up", "Upload per second", "such as 500KiB", "unlimited"],
-    ["down", "Download per second", "such as 2MiB", "unlimited"],
-    ["hours", "Hours", "such as mon-fri 18-8; sat-sun", "all"],
-  ];
   return html`
     <${Card} title="What you offer">
       <form class="limits" onSubmit=${submit}>
-        ${fields.map(([name, title, hint, unset]) => html`
-          <label key=${name}>${title} <span class="muted">(${hint})</span>
-            <input name=${name} placeholder=${unset} value=${shown[name] ?? ""} onInput=${(event) => edit(name, event.target.value)} />
-          </label>`)}
-        <label>Threads <span class="muted">(it has ${count(state.cores, "core")})</span>
-          <input name="threads" type="number" required min="1" max=${Math.max(state.cores, state.threads)} value=${shown.threads}
-            onInput=${(event) => edit("threads", event.target.value)} />
+        ${textFields(state).map(
+          ([name, title, hint, unset]) => html`
+            <label key=${name}>
+              ${title} <span class="muted">(${hint})</span>
+              <input
+                name=${name}
+                placeholder=${unset}
+                value=${shown[name] ?? ""}
+                onInput=${(event) => edit(name, event.target.value)}
+              />
+            </label>`,
+        )}
+        <label>
+          Threads <span class="muted">(it has ${count(state.cores, "core")})</span>
+          <input
+            name="threads"
+            type="number"
+            required
+            min="1"
+            max=${Math.max(state.cores, state.threads)}
+            value=${shown.threads}
+            onInput=${(event) => edit("threads", event.target.value)}
+          />
         </label>
-        ${SWITCHES.map(([name, title]) => html`
-          <label key=${name} class="switch">
-            <input name=${name} type="checkbox" checked=${Boolean(shown[name])} onChange=${(event) => edit(name, event.target.checked)} /> ${title}
-          </label>`)}
+        ${SWITCHES.map(
+          ([name, title]) => html`
+            <label key=${name} class="switch">
+              <input
+                name=${name}
+                type="checkbox"
+                checked=${Boolean(shown[name])}
+                onChange=${(event) => edit(name, event.target.checked)}
+              />${" "}
+              ${title}
+            </label>`,
+        )}
         <button disabled=${fixed}>Apply</button>
         <span role="status" class="muted">${sent && !Object.keys(edited).length && "Saved."}</span>
       </form>
-      <p class="muted">Limits apply within seconds, and are remembered. Only another number of threads restarts the PNode.</p>
+      <p class="muted">
+        Limits apply within seconds, and are remembered. Only another number of threads restarts the PNode.
+      </p>
     <//>`;
 }
 
+function stateWord(state, broken, restarting) {
+  if (restarting) return "Starting again";
+  if (broken) return "Unknown";
+  if (state.paused) return "Paused";
+  if (state.resting) return "Resting";
+  return state.working ? "Working" : "Waiting";
+}
+
+const Contribution = ({ state, totals }) => html`
+  <${Facts} large rows=${[
+    ["Taking part for", duration(totals.running_s)],
+    ["Processor time given", duration(state.processor_s)],
+    ["Memory in use", bytes(state.resident_bytes)],
+    ["Validated work", state.credit_known ? flop(state.validated_flops) : "…"],
+  ]} />
+  <${Facts} rows=${[
+    ["For", `The community ${state.community.replace(/^community /, "")}`],
+    ["Its share", state.rank && `Number ${state.rank} of ${count(state.credited, "machine")} with validated work`],
+    [
+      "Traffic",
+      `${bytes(totals.sent_bytes)} sent, ${bytes(totals.received_bytes)} received; ` +
+        `${bytes(totals.month_bytes)} this month`,
+    ],
+    ["Disk in use", bytes(totals.disk_bytes)],
+    ["Trust", sentence(state.trust)],
+  ]} />`;
+
 function Machine({ state, broken, restarting, onOffered }) {
   const [error, setError] = useState("");
-  const change = (body, done) => ask("api/v1/settings", { body }).then(() => (setError(""), done?.()), (failure) => setError(failure.message));
-  const word = restarting ? "Starting again" : broken ? "Unknown" : state.paused ? "Paused" : state.resting ? "Resting" : state.working ? "Working" : "Waiting";
+  const change = (body, done) =>
+    ask("api/v1/settings", { body }).then(
+      () => {
+        setError("");
+        done?.();
+      },
+      (failure) => setError(failure.message),
+    );
+  const word = stateWord(state, broken, restarting);
   const { totals } = state;
   const fixed = restarting || Boolean(broken);
-  const paused = state.working ? "It hands over its work, and then stops computing." : "It computes nothing until you resume it.";
+  const paused = state.working
+    ? "It hands over its work, and then stops computing."
+    : "It computes nothing until you resume it.";
   return html`
     ${totals.warning && html`<${Banner} tone="warning" title="A limit is not applied.">${sentence(totals.warning)}<//>`}
     <${Card} name="training">
       <p class="state ${word === "Working" ? "running" : "stopped"}">${word}</p>
       <div class="row spread">
         <h1>${state.name}</h1>
-        <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>${state.paused ? "Resume" : "Pause"}</button>
+        <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>
+          ${state.paused ? "Resume" : "Pause"}
+        </button>
       </div>
-      <p role="status">${!fixed && (state.paused ? paused : html`${sentence(state.doing)} <span class="muted">Since ${moment(state.doing_unix_s)}.</span>`)}</p>
-      ${!fixed && !state.paused && state.doing.includes("VNode") && html`<p class="muted">A VNode is one node of the model's graph, such as a linear layer.</p>`}
-      <${Facts} large rows=${[
-        ["Taking part for", duration(totals.running_s)],
-        ["Processor time given", duration(state.processor_s)],
-        ["Memory in use", bytes(state.resident_bytes)],
-        ["Validated work", state.credit_known ? flop(state.validated_flops) : "…"],
-      ]} />
-      <${Facts} rows=${[
-        ["For", `The community ${state.community.replace(/^community /, "")}`],
-        ["Its share", state.rank && `Number ${state.rank} of ${count(state.credited, "machine")} with validated work`],
-        ["Traffic", `${bytes(totals.sent_bytes)} sent, ${bytes(totals.received_bytes)} received; ${bytes(totals.month_bytes)} this month`],
-        ["Disk in use", bytes(totals.disk_bytes)],
-        ["Trust", sentence(state.trust)],
-      ]} />
+      <p role="status">
+        ${
+          !fixed &&
+          (state.paused
+            ? paused
+            : html`${sentence(state.doing)} <span class="muted">Since ${moment(state.doing_unix_s)}.</span>`)
+        }
+      </p>
+      ${
+        !fixed &&
+        !state.paused &&
+        state.doing.includes("VNode") &&
+        html`<p class="muted">A VNode is one node of the model's graph, such as a linear layer.</p>`
+      }
+      <${Contribution} state=${state} totals=${totals} />
     <//>
     <${Limits} key=${state.started_unix_s} state=${state} fixed=${fixed} change=${change} onRestart=${onOffered} />
-    ${error && html`<div role="alert"><${Banner} tone="bad" title="Nothing was changed.">${sentence(error)}<//></div>`}`;
+    ${
+      error &&
+      html`
+        <div role="alert"><${Banner} tone="bad" title="Nothing was changed.">${sentence(error)}<//></div>`
+    }`;
 }
 
 function Page() {
   const { state, broken } = useLive(0);
-  // The PNode may end before it has said that it starts again, so the dashboard remembers which start it has asked to end.
+  // The PNode may end before it has said that it starts again, so the dashboard remembers which start it has asked to
+  // end.
   const [ending, setEnding] = useState(null);
   const restarting = Boolean(state) && (state.restarting || state.started_unix_s === ending);
   const banner = restarting
-    ? html`<${Banner} tone="warning" title="The PNode is starting again.">It measures its speed first, which takes up to a minute.<//>`
-    : broken && html`<${Banner} tone="warning" title="The PNode does not answer.">This dashboard reconnects when <code>dcnr join</code> runs.<//>`;
+    ? html`
+      <${Banner} tone="warning" title="The PNode is starting again.">
+        It measures its speed first, which takes up to a minute.
+      <//>`
+    : broken &&
+      html`
+        <${Banner} tone="warning" title="The PNode does not answer.">
+          This dashboard reconnects when <code>dcnr join</code> runs.
+        <//>`;
   return html`
     <${Header} live=${state && !broken}><span class="muted">This machine</span><//>
     <main class="narrow">
       <div class="banners" role="status">${banner}</div>
-      ${state
-        ? html`<${Machine} state=${state} broken=${broken} restarting=${restarting} onOffered=${() => setEnding(state.started_unix_s)} />`
-        : html`<${Empty}>Connecting…<//>`}
+      ${
+        state
+          ? html`
+            <${Machine}
+              state=${state}
+              broken=${broken}
+              restarting=${restarting}
+              onOffered=${() => setEnding(state.started_unix_s)}
+            />`
+          : html`<${Empty}>Connecting…<//>`
+      }
     </main>`;
 }
 

@@ -14,7 +14,8 @@ export const amount = (value) => scaled(value, 1000, ["", "thousand", "million",
 export const bytes = (value) => scaled(value, 1024, ["B", "KiB", "MiB", "GiB", "TiB"]);
 export const flop = (value) => scaled(value, 1000, ["FLOP", "kFLOP", "MFLOP", "GFLOP", "TFLOP", "PFLOP", "EFLOP"]);
 export const count = (value, thing) => `${number(value)} ${thing}${value === 1 ? "" : "s"}`;
-export const share = (part, whole) => (part && part < whole / 100 ? "<1 %" : `${Math.round((100 * part) / (whole || 1))} %`);
+export const share = (part, whole) =>
+  part && part < whole / 100 ? "<1 %" : `${Math.round((100 * part) / (whole || 1))} %`;
 export const unit = (session) => (session.unit === "rows" ? "examples" : "tokens");
 export const sentence = (text) => text && text[0].toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
 

@@ -1,8 +1,9 @@
 // The chat page's list of conversations: search, rename, delete, export and import.
-import { html, useState } from "../vendor/htm-preact.js";
+
 import { exported, imported } from "../conversations.js";
 import { useAction } from "../live.js";
 import { Failure, Search } from "../parts.js";
+import { html, useState } from "../vendor/htm-preact.js";
 import { count } from "../words.js";
 
 const titleOf = (chat) => chat.title || chat.messages[0]?.content.slice(0, 80) || "New chat";
@@ -13,11 +14,9 @@ function download(chats) {
   Object.assign(document.createElement("a"), { href, download: "conversations.json" }).click();
 }
 
-export function Chats({ chats, current, save, onOpen, onDelete }) {
-  const [query, setQuery] = useState("");
+// Exports the conversations that were `found` by the search for `query`, and imports those that `chats` lacks.
+function Transfer({ chats, found, query, save }) {
   const [said, setSaid] = useState("");
-  const found = chats.filter((chat) => !query || [titleOf(chat), ...chat.messages.map((one) => one.content)].some((text) => folded(text).includes(folded(query.trim()))));
-  const rename = (chat, title) => title !== null && save({ ...chat, title: title.trim() }, chat.at);
   const [add, { error }] = useAction(async ({ target }) => {
     const [file] = target.files;
     target.value = "";
@@ -26,22 +25,51 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
     setSaid(`Imported ${count(added.length, "conversation")}${present ? `; ${present} already here` : ""}.`);
   });
   return html`
+    <${Failure} error=${error && `nothing was imported: ${error}`} />
+    <p role="status" class="muted note">${!error && said}</p>
+    <div class="row verdicts">
+      <button class="quiet" disabled=${!found.length} onClick=${() => download(found)}>
+        ${query ? "Export these" : "Export"}
+      </button>
+      <button class="quiet" onClick=${({ target }) => target.nextElementSibling.click()}>Import</button>
+      <input type="file" accept=".json" hidden onChange=${add} />
+    </div>`;
+}
+
+export function Chats({ chats, current, save, onOpen, onDelete }) {
+  const [query, setQuery] = useState("");
+  const found = chats.filter(
+    (chat) =>
+      !query ||
+      [titleOf(chat), ...chat.messages.map((one) => one.content)].some((text) =>
+        folded(text).includes(folded(query.trim())),
+      ),
+  );
+  const rename = (chat, title) => title !== null && save({ ...chat, title: title.trim() }, chat.at);
+  return html`
     <div class="chat-list">
       <${Search} label="Search conversations" value=${query} onInput=${setQuery} />
       <ul class="chats" aria-label="Conversations">
-        ${found.map((one) => html`
-          <li key=${one.id}>
-            <button dir="auto" aria-current=${one === current && "true"} onClick=${() => onOpen(one.id)}>${titleOf(one)}</button>
-            <button title="Rename" aria-label="Rename ${titleOf(one)}" onClick=${() => rename(one, prompt("Name of this conversation", titleOf(one)))}>✎</button>
-            <button title="Delete" aria-label="Delete ${titleOf(one)}" onClick=${() => onDelete(one.id)}>✕</button>
-          </li>`)}
-        <li class="muted note">${query && !found.length ? "No conversation has this text." : "Conversations are kept in this browser."}</li>
+        ${found.map(
+          (one) => html`
+            <li key=${one.id}>
+              <button dir="auto" aria-current=${one === current && "true"} onClick=${() => onOpen(one.id)}>
+                ${titleOf(one)}
+              </button>
+              <button
+                title="Rename"
+                aria-label="Rename ${titleOf(one)}"
+                onClick=${() => rename(one, prompt("Name of this conversation", titleOf(one)))}
+              >
+                ✎
+              </button>
+              <button title="Delete" aria-label="Delete ${titleOf(one)}" onClick=${() => onDelete(one.id)}>✕</button>
+            </li>`,
+        )}
+        <li class="muted note">
+          ${query && !found.length ? "No conversation has this text." : "Conversations are kept in this browser."}
+        </li>
       </ul>
-      <${Failure} error=${error && `nothing was imported: ${error}`} /><p role="status" class="muted note">${!error && said}</p>
-      <div class="row verdicts">
-        <button class="quiet" disabled=${!found.length} onClick=${() => download(found)}>${query ? "Export these" : "Export"}</button>
-        <button class="quiet" onClick=${({ target }) => target.nextElementSibling.click()}>Import</button>
-        <input type="file" accept=".json" hidden onChange=${add} />
-      </div>
+      <${Transfer} chats=${chats} found=${found} query=${query} save=${save} />
     </div>`;
 }

@@ -1,15 +1,20 @@
 // The store's datasets, with samples.
-import { html, useState } from "../vendor/htm-preact.js";
+
 import { useAsked } from "../live.js";
 import { Asked, Card, Empty, Table, useSome } from "../parts.js";
+import { html, useState } from "../vendor/htm-preact.js";
 import { amount, bytes } from "../words.js";
 
 const Samples = ({ id }) => html`
   <${Asked} answer=${useAsked(`api/v1/datasets/${id}/samples`)}>
     ${({ columns, rows }) => {
       if (!rows.length) return html`<${Empty}>The store has none of its examples.<//>`;
-      if (columns.join() === "text") return html`<div class="samples">${rows.map(([text]) => html`<pre>${text}</pre>`)}</div>`;
-      return html`<${Table} label="Samples" head=${columns}>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}<//>`;
+      if (columns.join() === "text")
+        return html`<div class="samples">${rows.map(([text]) => html`<pre>${text}</pre>`)}</div>`;
+      return html`
+        <${Table} label="Samples" head=${columns}>
+          ${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}
+        <//>`;
     }}
   <//>`;
 
@@ -19,7 +24,10 @@ function Dataset({ dataset, first }) {
     <details class="dataset" open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary>
         <b>${dataset.name || dataset.id.slice(0, 12)}</b>${" "}
-        <span class="muted">${amount(dataset.train)} ${dataset.unit} to train, ${amount(dataset.validation)} to validate · ${dataset.form} · ${bytes(dataset.bytes)}</span>
+        <span class="muted">
+          ${amount(dataset.train)} ${dataset.unit} to train, ${amount(dataset.validation)} to validate ·${" "}
+          ${dataset.form} · ${bytes(dataset.bytes)}
+        </span>
       </summary>
       ${open && html`<${Samples} id=${dataset.id} />`}
     </details>`;

@@ -1,22 +1,58 @@
 // The community's documents: a search, the list, and the upload.
-import { html, useEffect, useState } from "../vendor/htm-preact.js";
+
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, Failure, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
 import { DocumentText } from "../submissions.js";
+import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { bytes, count, moment, number, sentence } from "../words.js";
 
 function Searching() {
   const [found, setFound] = useState(null);
-  const [search, { busy, error }] = useAction(async (query) => setFound(await send("api/v1/search", { query, limit: 5 })));
+  const [search, { busy, error }] = useAction(async (query) =>
+    setFound(await send("api/v1/search", { query, limit: 5 })),
+  );
+  function submit(event) {
+    event.preventDefault();
+    search(event.target.elements.query.value);
+  }
   return html`
     <${Card} title="Search the documents">
-      <form class="row" onSubmit=${(event) => (event.preventDefault(), search(event.target.elements.query.value))}>
-        <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required /><button disabled=${busy}>Search</button>
+      <form class="row" onSubmit=${submit}>
+        <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required />
+        <button disabled=${busy}>Search</button>
       </form>
       <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
-      <p role="status">${found?.indexing ? "New documents are still being indexed." : found?.sources.length === 0 && "No passage fits. Try fewer words, or those that the documents use."}</p>
+      <p role="status">
+        ${
+          found?.indexing
+            ? "New documents are still being indexed."
+            : found?.sources.length === 0 && "No passage fits. Try fewer words, or those that the documents use."
+        }
+      </p>
     <//>`;
+}
+
+const Audience = ({ trustedOnly }) => html`
+  <ul class="audience">
+    <li>
+      <b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, also
+      everybody with a key or personal link${trustedOnly ? "" : ", and every machine that has joined"}. There are no
+      permissions per document.
+    </li>
+    <li>
+      <b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they
+      compute an answer${trustedOnly ? ", which only trusted machines do" : ""}.
+    </li>
+    <li>
+      <b>You can withdraw it</b> under Examples. That deletes its text, except for passages that a training dataset
+      already has.
+    </li>
+  </ul>`;
+
+function outcomeOf(upload) {
+  if (!upload.new) return `was uploaded before, and is ${upload.status}`;
+  return upload.status === "pending" ? "waits for review" : "was added";
 }
 
 function Upload({ me, list, onUploaded }) {
@@ -24,21 +60,29 @@ function Upload({ me, list, onUploaded }) {
   const [upload, { busy, error }] = useAction(async (form) => {
     const [file] = form.elements.file.files;
     setSaid("");
-    if (file.size > list.upload_bytes) throw new Error(`the file has ${bytes(file.size)}, and at most ${bytes(list.upload_bytes)} are possible`);
-    const reply = await (await ask(`api/v1/documents/upload?name=${encodeURIComponent(file.name)}`, { body: file })).json();
-    setSaid(`${file.name} ${reply.new ? { pending: "waits for review" }[reply.status] ?? "was added" : `was uploaded before, and is ${reply.status}`}. ${sentence(reply.note)}`);
-    form.reset(), onUploaded();
+    if (file.size > list.upload_bytes)
+      throw new Error(`the file has ${bytes(file.size)}, and at most ${bytes(list.upload_bytes)} are possible`);
+    const reply = await (
+      await ask(`api/v1/documents/upload?name=${encodeURIComponent(file.name)}`, { body: file })
+    ).json();
+    setSaid(`${file.name} ${outcomeOf(reply)}. ${sentence(reply.note)}`);
+    form.reset();
+    onUploaded();
   });
+  function submit(event) {
+    event.preventDefault();
+    upload(event.target);
+  }
+  const action = me.approvals ? "Upload for review" : "Upload";
   return html`
     <${Card} title="Upload a document">
-      <ul class="audience">
-        <li><b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, also everybody with a key or personal link${list.trusted_only ? "" : ", and every machine that has joined"}. There are no permissions per document.</li>
-        <li><b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they compute an answer${list.trusted_only ? ", which only trusted machines do" : ""}.</li>
-        <li><b>You can withdraw it</b> under Examples. That deletes its text, except for passages that a training dataset already has.</li>
-      </ul>
-      <form class="column" onSubmit=${(event) => (event.preventDefault(), upload(event.target))}>
-        <label class="field">Text, Markdown, HTML, PDF or DOCX of up to ${bytes(list.upload_bytes)}<input name="file" type="file" required /></label>
-        <button class="start" disabled=${busy}>${busy ? "Uploading…" : me.approvals ? "Upload for review" : "Upload"}</button>
+      <${Audience} trustedOnly=${list.trusted_only} />
+      <form class="column" onSubmit=${submit}>
+        <label class="field">
+          Text, Markdown, HTML, PDF or DOCX of up to ${bytes(list.upload_bytes)}
+          <input name="file" type="file" required />
+        </label>
+        <button class="start" disabled=${busy}>${busy ? "Uploading…" : action}</button>
       </form>
       <${Failure} error=${error} /><p role="status">${said}</p>
     <//>`;
@@ -50,7 +94,9 @@ function Listed({ one }) {
   const [load, { error }] = useAction(async () => setDocument(await send(`api/v1/documents/text?id=${one.id}`)));
   return html`
     <details class="listed" onToggle=${({ target }) => target.open && load()}>
-      <summary><bdi>${one.name}</bdi> <span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span></summary>
+      <summary>
+        <bdi>${one.name}</bdi> <span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span>
+      </summary>
       <${Failure} error=${error} />${document && html`<${DocumentText} document=${document} />`}
     </details>`;
 }
@@ -62,7 +108,8 @@ export function Documents({ me }) {
   const [remove, { busy, error }] = useAction(async ({ id, name }) => {
     if (!confirm(`Remove ${name}? Its text is deleted.`)) return;
     const { datasets } = await send("api/v1/moderation", { submission: id, action: "delete" });
-    setSaid(`${name} was removed.${datasets.length ? ` These datasets still hold some of its text: ${datasets.join(", ")}.` : ""}`);
+    const kept = datasets.length ? ` These datasets still hold some of its text: ${datasets.join(", ")}.` : "";
+    setSaid(`${name} was removed.${kept}`);
     await load();
   });
   useEffect(() => void load(), []);
@@ -72,11 +119,20 @@ export function Documents({ me }) {
     <${Card} title="Documents${shown.length ? ` (${number(list.documents.length)})` : ""}">
       <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
       ${!shown.length && html`<${Empty}>${list ? "There are none yet." : "Loading…"}<//>`}
-      ${shown.map((one) => html`
-        <div key=${one.id} class="submission row">
-          <${Listed} one=${one} />
-          ${!key.isPersonal() && html`<button class="quiet" aria-label="Remove ${one.name}" disabled=${busy} onClick=${() => remove(one)}>Remove</button>`}
-        </div>`)}${more}
+      ${shown.map(
+        (one) => html`
+          <div key=${one.id} class="submission row">
+            <${Listed} one=${one} />
+            ${
+              !key.isPersonal() &&
+              html`
+                <button class="quiet" aria-label="Remove ${one.name}" disabled=${busy} onClick=${() => remove(one)}>
+                  Remove
+                </button>`
+            }
+          </div>`,
+      )}
+      ${more}
     <//>
     ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onUploaded=${load} />`}`;
 }

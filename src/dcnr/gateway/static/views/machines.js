@@ -1,11 +1,17 @@
 // The table of machines, the details of one, and the short list for the overview.
+
+import { Card, colour, Dot, Empty, Facts, Search, Table, useSome } from "../parts.js";
 import { html, useState } from "../vendor/htm-preact.js";
-import { Card, Dot, Empty, Facts, Search, Table, colour, useSome } from "../parts.js";
 import { bytes, count, flop, number, sentence, share } from "../words.js";
 import { Exchanges } from "./exchanges.js";
 
+const BYTES_PER_MBIT = 125000;
 const ORDER = ["silent", "working", "waiting", "paused", "distrusted", "quarantined", "gone", "excluded"];
-const UPLINK_SOURCES = { measured: "measured", limited: "the limit of its volunteer", assumed: "assumed from other machines" };
+const UPLINK_SOURCES = {
+  measured: "measured",
+  limited: "the limit of its volunteer",
+  assumed: "assumed from other machines",
+};
 const TRUST = {
   local: "Not checked: the network has one owner",
   certified: "Trusted: an operator of the community certifies it",
@@ -21,18 +27,24 @@ export const ranked = (state) =>
 const NONE = html`<${Empty}>There is no machine here.<//>`;
 const gflops = (machine) => Math.max(machine.gflops, machine.gpu_gflops ?? 0);
 const device = (machine) => (machine.gpu ? `GPU ${machine.gpu}` : `CPU ${machine.architecture}`);
-const Bar = ({ machine, part, whole, title }) =>
-  html`<span class="bar" title=${title}><span style=${{ width: `${(100 * part) / (whole || 1)}%`, background: colour(machine.colour) }} /></span>`;
+const Bar = ({ machine, part, whole, title }) => html`
+  <span class="bar" title=${title}>
+    <span style=${{ width: `${(100 * part) / (whole || 1)}%`, background: colour(machine.colour) }} />
+  </span>`;
 
 // The table's columns: how each sorts, and its cell. `most` has the values at which the bars are full.
 const COLUMNS = {
   Machine: {
     compare: (a, b) => a.name.localeCompare(b.name, "en", { numeric: true }),
-    cell: (one) => html`<${Dot} number=${one.colour} hollow=${one.state !== "working"} /> <a href="#/machines/${one.id}">${one.name}</a><small class="doing">${one.doing}</small>`,
+    cell: (one) => html`
+      <${Dot} number=${one.colour} hollow=${one.state !== "working"} /> <a href="#/machines/${one.id}">${one.name}</a>
+      <small class="doing">${one.doing}</small>`,
   },
   Speed: {
     compare: (a, b) => gflops(b) - gflops(a),
-    cell: (one, most) => html`${number(Math.round(gflops(one)))} <span class="muted">GFLOP/s</span><${Bar} machine=${one} part=${gflops(one)} whole=${most.gflops} />`,
+    cell: (one, most) => html`
+      ${number(Math.round(gflops(one)))} <span class="muted">GFLOP/s</span>
+      <${Bar} machine=${one} part=${gflops(one)} whole=${most.gflops} />`,
   },
   Memory: {
     compare: (a, b) => b.memory_bytes - a.memory_bytes,
@@ -40,11 +52,18 @@ const COLUMNS = {
   },
   Device: {
     compare: (a, b) => device(b).localeCompare(device(a)) || b.threads - a.threads,
-    cell: (one) => html`${device(one)}<small>${one.gpu ? bytes(one.gpu_bytes) : count(one.threads, "thread")}${one.members > 0 && `, group of ${one.members + 1}`}</small>`,
+    cell: (one) => html`
+      ${device(one)}
+      <small>
+        ${one.gpu ? bytes(one.gpu_bytes) : count(one.threads, "thread")}
+        ${one.members > 0 && `, group of ${one.members + 1}`}
+      </small>`,
   },
   Work: {
     compare: (a, b) => b.flops - a.flops,
-    cell: (one, most) => html`${share(one.flops, most.flops)} <span class="muted">so far</span><${Bar} machine=${one} part=${one.flops} whole=${most.flops} title=${flop(one.flops)} />`,
+    cell: (one, most) => html`
+      ${share(one.flops, most.flops)} <span class="muted">so far</span>
+      <${Bar} machine=${one} part=${one.flops} whole=${most.flops} title=${flop(one.flops)} />`,
   },
 };
 
@@ -52,16 +71,28 @@ export const MachineList = ({ machines, total }) =>
   machines.length
     ? html`
       <ul class="machines">
-        ${machines.map((one) => html`
-          <li key=${one.id} class=${one.state}>
-            <${Dot} number=${one.colour} hollow=${one.state !== "working"} />
-            <a href="#/machines/${one.id}">${one.name}</a>
-            <span class="done">${one.flops ? html`${share(one.flops, total)} <span class="muted">of the work so far</span>` : ""}</span>
-            <span class="doing">${one.doing}</span>
-            <${Bar} machine=${one} part=${one.flops} whole=${total} title=${flop(one.flops)} />
-          </li>`)}
+        ${machines.map(
+          (one) => html`
+            <li key=${one.id} class=${one.state}>
+              <${Dot} number=${one.colour} hollow=${one.state !== "working"} />
+              <a href="#/machines/${one.id}">${one.name}</a>
+              <span class="done">
+                ${one.flops ? html`${share(one.flops, total)} <span class="muted">of the work so far</span>` : ""}
+              </span>
+              <span class="doing">${one.doing}</span>
+              <${Bar} machine=${one} part=${one.flops} whole=${total} title=${flop(one.flops)} />
+            </li>`,
+        )}
       </ul>`
     : NONE;
+
+function uplink({ upload_source: source, upload_bytes_per_s: bytesPerS }) {
+  if (!source) return "Not known to be slower than a local network";
+  return `Sends ${number(Math.round((10 * bytesPerS) / BYTES_PER_MBIT) / 10)} Mbit/s, ${UPLINK_SOURCES[source]}`;
+}
+
+const validatedWork = ({ validated_flops: flops, audits, quarantines }) =>
+  `${flop(flops)}; ${count(audits, "audit")} passed in a row, ${count(quarantines, "quarantine")}`;
 
 const Machine = ({ machine, id, total }) => html`
   <${Card} name="training">
@@ -74,13 +105,22 @@ const Machine = ({ machine, id, total }) => html`
       ["Share of the work", share(machine.flops, total)],
     ]} />
     <${Facts} rows=${[
-      ["Group", machine.members > 0 && `It leads ${count(machine.members, "other machine")}, whose threads and memory are included`],
+      [
+        "Group",
+        machine.members > 0 &&
+          `It leads ${count(machine.members, "other machine")}, whose threads and memory are included`,
+      ],
       ["Threads", number(machine.threads)],
-      ["GPU", machine.gpu && `${machine.gpu}, ${bytes(machine.gpu_bytes)}, ${number(machine.gpu_gflops)} GFLOP/s, for sessions with --exact mixed`],
+      [
+        "GPU",
+        machine.gpu &&
+          `${machine.gpu}, ${bytes(machine.gpu_bytes)}, ${number(machine.gpu_gflops)} GFLOP/s, ` +
+            "for sessions with --exact mixed",
+      ],
       ["Memory free", bytes(machine.free_bytes)],
-      ["Uplink", machine.upload_source ? `Sends ${number(Math.round(machine.upload_bytes_per_s / 12500) / 10)} Mbit/s, ${UPLINK_SOURCES[machine.upload_source]}` : "Not known to be slower than a local network"],
+      ["Uplink", uplink(machine)],
       ["Trust", TRUST[machine.trust]],
-      ["Validated work", "audits" in machine && `${flop(machine.validated_flops)}; ${count(machine.audits, "audit")} passed in a row, ${count(machine.quarantines, "quarantine")}`],
+      ["Validated work", "audits" in machine && validatedWork(machine)],
       ["Address", machine.address],
       ["Numeric class", machine.numeric_class],
       ["Id", id],
@@ -90,18 +130,37 @@ const Machine = ({ machine, id, total }) => html`
 export function Machines({ state, subject }) {
   const [query, setQuery] = useState("");
   const [order, setOrder] = useState("");
-  const matches = ranked(state).filter((one) => `${one.name} ${one.state} ${device(one)} ${one.id}`.toLowerCase().includes(query.toLowerCase()));
+  const matches = ranked(state).filter((one) =>
+    `${one.name} ${one.state} ${device(one)} ${one.id}`.toLowerCase().includes(query.toLowerCase()),
+  );
   const [shown, more] = useSome(order ? matches.sort(COLUMNS[order].compare) : matches, 25);
   const { machines, threads, memory_bytes, flops } = state.totals;
   const single = subject in state.machines;
   const wanted = new Set(single ? [subject] : matches.map((one) => one.id));
   const most = { gflops: Math.max(...matches.map(gflops)), flops };
-  const head = Object.keys(COLUMNS).map((name) => html`<button aria-pressed=${String(name === order)} onClick=${() => setOrder(name === order ? "" : name)}>${name}</button>`);
+  const head = Object.keys(COLUMNS).map(
+    (name) => html`
+      <button aria-pressed=${String(name === order)} onClick=${() => setOrder(name === order ? "" : name)}>
+        ${name}
+      </button>`,
+  );
   const table = html`
-    <${Card} title="Machines" name="fleet" aside=${html`<${Search} label="Find a machine" value=${query} onInput=${setQuery} />`}>
-      <p class="muted">${count(machines, "machine")} with ${count(threads, "thread")} and ${bytes(memory_bytes)}. Computed so far: ${flop(flops)}.</p>
+    <${Card}
+      title="Machines"
+      name="fleet"
+      aside=${html`<${Search} label="Find a machine" value=${query} onInput=${setQuery} />`}
+    >
+      <p class="muted">
+        ${count(machines, "machine")} with ${count(threads, "thread")} and ${bytes(memory_bytes)}. Computed so
+        far: ${flop(flops)}.
+      </p>
       <${Table} label="Table of machines" head=${head}>
-        ${shown.map((one) => html`<tr key=${one.id} class=${one.state}>${Object.values(COLUMNS).map(({ cell }) => html`<td>${cell(one, most)}</td>`)}</tr>`)}
+        ${shown.map(
+          (one) => html`
+            <tr key=${one.id} class=${one.state}>
+              ${Object.values(COLUMNS).map(({ cell }) => html`<td>${cell(one, most)}</td>`)}
+            </tr>`,
+        )}
       <//>
       ${!shown.length && NONE}${more}
     <//>`;

@@ -1,9 +1,10 @@
 // The messages of a conversation on the chat page, and the field in which they are written.
-import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
+
 import { useDraft } from "../drafts.js";
-import { Markdown, copy } from "../markdown.js";
+import { copy, Markdown } from "../markdown.js";
 import { Failure, Untrusted } from "../parts.js";
 import { Sources, usePassages } from "../sources.js";
+import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 
 const touch = matchMedia("(pointer: coarse)");
 
@@ -19,10 +20,20 @@ export function Composer({ label, text, setText, action, onSubmit, onCancel, can
     event.preventDefault();
     if (text.trim() && !disabled) onSubmit(text.trim());
   }
-  const enter = (event) => event.key === "Enter" && !event.shiftKey && !event.isComposing && !touch.matches && submit(event);
+  const enter = (event) =>
+    event.key === "Enter" && !event.shiftKey && !event.isComposing && !touch.matches && submit(event);
   return html`
     <form class="composer" onSubmit=${submit}>
-      <textarea ref=${field} rows="1" dir="auto" aria-label=${label} placeholder=${label} value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${enter} />
+      <textarea
+        ref=${field}
+        rows="1"
+        dir="auto"
+        aria-label=${label}
+        placeholder=${label}
+        value=${text}
+        onInput=${(event) => setText(event.target.value)}
+        onKeyDown=${enter}
+      />
       ${onCancel && html`<button type="button" class="quiet" onClick=${onCancel}>${cancel}</button>`}
       ${!disabled && html`<button>${action}</button>`}
     </form>`;
@@ -32,7 +43,18 @@ export function Composer({ label, text, setText, action, onSubmit, onCancel, can
 export function Question({ me, draft, message, busy, onEdit }) {
   const [text, setText] = useDraft(me, draft, null);
   const cancel = () => (text === message.content || confirm("Discard your changes?")) && setText();
-  if (text !== null) return html`<${Composer} label="Edit the message" text=${text} setText=${setText} action="Send again" cancel="Cancel" disabled=${busy} onCancel=${cancel} onSubmit=${onEdit} />`;
+  if (text !== null)
+    return html`
+      <${Composer}
+        label="Edit the message"
+        text=${text}
+        setText=${setText}
+        action="Send again"
+        cancel="Cancel"
+        disabled=${busy}
+        onCancel=${cancel}
+        onSubmit=${onEdit}
+      />`;
   return html`
     <div class="message user">
       <p dir="auto">${message.content}</p>
@@ -40,26 +62,52 @@ export function Question({ me, draft, message, busy, onEdit }) {
     </div>`;
 }
 
-// `draft`: the name under which a correction is kept.
-export function Answer({ me, draft, message, busy, onRetry, onRate }) {
-  const { sources, error } = usePassages(message.passages);
+// The buttons below an answer. `draft`: the name under which a correction is kept.
+function Actions({ me, draft, message, busy, onRetry, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
   const ratings = { good: "Good", bad: "Bad", better: better === null ? "Write a better one" : "Continue your answer" };
+  const rate = ([rating, text]) => html`
+    <button
+      disabled=${busy || (message.rating && !(rating === "better" && correctable))}
+      aria-pressed=${String(message.rating === rating)}
+      onClick=${() => onRate(rating)}
+    >
+      ${text}
+    </button>`;
+  return html`
+    <div class="actions">
+      ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
+      ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
+      ${onRetry && html`<button disabled=${busy} onClick=${onRetry}>Retry</button>`}
+    </div>`;
+}
+
+// `actions`: the other properties of `Actions`.
+export function Answer({ message, ...actions }) {
+  const { sources, error } = usePassages(message.passages);
+  const awaited = message.reasoning ? "Thinking…" : "Waiting for the answer…";
   return html`
     <div class="message assistant">
-      ${message.reasoning && html`<details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`}
-      ${message.content ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />` : message.writing && html`<p class="muted">${message.reasoning ? "Thinking…" : "Waiting for the answer…"}</p>`}
+      ${
+        message.reasoning &&
+        html`
+          <details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`
+      }
+      ${
+        message.content
+          ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />`
+          : message.writing && html`<p class="muted">${awaited}</p>`
+      }
       <${Failure} error=${message.error || error} />
-      ${message.passages?.length === 0 ? html`<p class="muted note">Nothing in the documents fits this question, so the answer is not based on them.</p>` : html`<${Sources} sources=${sources} />`}
+      ${
+        message.passages?.length === 0
+          ? html`
+            <p class="muted note">Nothing in the documents fits this question, so the answer is not based on them.</p>`
+          : html`<${Sources} sources=${sources} />`
+      }
       ${message.untrusted && html`<${Untrusted} />`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
-      ${!message.writing && html`
-        <div class="actions">
-          ${onRate && message.content.trim() && Object.entries(ratings).map(([rating, text]) => html`
-            <button disabled=${busy || (message.rating && !(rating === "better" && correctable))} aria-pressed=${String(message.rating === rating)} onClick=${() => onRate(rating)}>${text}</button>`)}
-          ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-          ${onRetry && html`<button disabled=${busy} onClick=${onRetry}>Retry</button>`}
-        </div>`}
+      ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;
 }

@@ -1,0 +1,103 @@
+// Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
+
+import { ask, events } from "./live.js";
+import { idsOf } from "./sources.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+
+const EMPTY = { role: "assistant", content: "" };
+const INTERRUPTED = "Interrupted.";
+
+// The messages that the model gets: the system prompt, and no question whose answer has failed, because templates want
+// roles to alternate.
+export const promptOf = (chat, messages) => [
+  ...(chat.system.trim() ? [{ role: "system", content: chat.system }] : []),
+  ...messages.filter((one, at) => one.content && messages[at + 1]?.content !== ""),
+];
+
+// Returns `answer` with the text, the sources and the trust of one `chunk` of the stream.
+function extended(answer, { choices, uncertified, sources }) {
+  const { content = "", reasoning = "" } = choices[0].delta;
+  const next = { ...answer, content: answer.content + content };
+  if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
+  if (uncertified?.length) next.untrusted = true;
+  if (sources?.length === 0 && answer.passages?.length) {
+    next.passages = undefined;
+    next.note = "Your message left no room for passages of the documents.";
+  } else if (sources) {
+    next.passages = idsOf(sources);
+  }
+  return next;
+}
+
+// Streams the answer to `messages` into `show`, and returns it. `library`: what the page knows about the documents.
+async function complete(chat, messages, library, signal, show) {
+  let answer = EMPTY;
+  const prompt = promptOf(chat, messages);
+  const earlier = prompt.map(({ role, content }) => ({ role, content }));
+  const body = {
+    model: chat.model,
+    messages: earlier,
+    temperature: chat.temperature,
+    chat_template_kwargs: { enable_thinking: Boolean(chat.think) },
+    truncation: "auto",
+    stream: true,
+  };
+  try {
+    if (chat.documents !== false) {
+      // The passages show before the model answers. If this search fails, the response says why.
+      const found = await ask("api/v1/search", { body: { messages: earlier }, signal })
+        .then((reply) => reply.json())
+        .catch(() => ({ documents: library.documents }));
+      if (found.documents) body.search_documents = true;
+      if (found.documents && found.sources) {
+        answer = { ...answer, passages: idsOf(found.sources) };
+        if (found.indexing) answer.note = "Some documents were not searched, because they are still being indexed.";
+        show(answer);
+      }
+    }
+    const turns = prompt.filter((one) => one.role !== "system");
+    let finish;
+    for await (const chunk of events(await ask("v1/chat/completions", { body, signal }))) {
+      if (chunk.error) throw chunk.error;
+      answer = extended(answer, chunk);
+      if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
+      finish = chunk.choices[0].finish_reason;
+      show(answer);
+    }
+    if (!finish) throw new Error("the connection broke before the answer was complete");
+    return finish === "length" ? { ...answer, note: "The answer has reached its length limit." } : answer;
+  } catch (error) {
+    return signal.aborted ? { ...answer, note: "Stopped." } : { ...answer, error: error.message };
+  }
+}
+
+// Returns `answer`, which replaces the messages of the open `chat` and has the model answer them; `stop`, which ends
+// that; and `writing`, the answer that is arriving, with the id of its conversation.
+export function useAnswering({ chat, chats, save }, library) {
+  const [writing, setWriting] = useState(null);
+  const request = useRef();
+  const newest = useRef();
+  newest.current = chats;
+  const stop = () => request.current?.abort();
+  useEffect(() => stop, []);
+  useLayoutEffect(() => {
+    function keep() {
+      if (writing?.id !== chat.id) return;
+      save({ ...chat, messages: [...chat.messages.slice(0, -1), { ...writing, note: INTERRUPTED }] });
+    }
+    addEventListener("pagehide", keep);
+    return () => removeEventListener("pagehide", keep);
+  });
+
+  async function answer(messages) {
+    save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED }] });
+    request.current = new AbortController();
+    const show = (partial) => setWriting({ ...partial, id: chat.id });
+    show(EMPTY);
+    const whole = await complete(chat, messages, library, request.current.signal, show);
+    const kept = newest.current.find((one) => one.id === chat.id); // It may have been deleted or changed meanwhile.
+    if (kept) save({ ...kept, messages: [...messages, whole] });
+    setWriting(null);
+  }
+  return { answer, stop, writing };
+}

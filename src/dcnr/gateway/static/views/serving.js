@@ -1,0 +1,44 @@
+// What the chat page says while its model loads, is busy, or cannot answer.
+
+import { ask } from "../live.js";
+import { Banner } from "../parts.js";
+import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { count, sentence } from "../words.js";
+
+const POLL_MS = 2000;
+
+// Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
+export function useServing(model, waiting) {
+  const [serving, setServing] = useState({});
+  useEffect(() => {
+    const stop = new AbortController();
+    let timer;
+    async function poll() {
+      const state = await ask(`api/v1/serving?model=${encodeURIComponent(model)}`, { signal: stop.signal })
+        .then((reply) => reply.json())
+        .catch((error) => ({ reason: error.message }));
+      if (stop.signal.aborted) return;
+      setServing(state);
+      if (waiting || !state.ready) timer = setTimeout(poll, POLL_MS);
+    }
+    timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
+    return () => {
+      stop.abort();
+      clearTimeout(timer);
+    };
+  }, [model, waiting]);
+  return serving;
+}
+
+export function Serving({ serving: { ready, reason, progress = 0, queue }, waiting }) {
+  if (reason) return html`<${Banner} tone="warning" title="The model cannot answer now.">${sentence(reason)}<//>`;
+  if (!ready)
+    return html`
+      <p class="muted">
+        The model is loading${progress > 0 && `: ${Math.round(100 * progress)} %`}. You can type already.
+        <progress value=${progress} aria-label="Loading" />
+      </p>`;
+  return (
+    waiting && queue > 0 && html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`
+  );
+}

@@ -1,0 +1,60 @@
+// The scrolling list of a conversation's messages on the chat page.
+import { html, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
+import { Answer, Question } from "./messages.js";
+
+const AT_END_PX = 40;
+
+const Welcome = ({ me }) => html`
+  <div class="welcome">
+    <h1>Ask ${me.community ? `the model of ${me.community}` : "the model"}</h1>
+    <p>
+      <b>Volunteers' machines compute the answers, and can read your messages.</b> Do not write anything secret.
+      ${me.community && " If a machine is caught answering wrongly, that conversation is kept as evidence."}
+    </p>
+    <p class="muted">
+      ${
+        me.nobody
+          ? `Rating answers: ${me.nobody}.`
+          : "Rate or correct an answer to teach the next version. Nothing is used for that until you submit it."
+      }
+    </p>
+  </div>`;
+
+// `id`: that of the conversation. `first`: the index of the oldest message that the model sees. `following`: a ref that
+// says whether the list scrolls along with new text, which it does until the person scrolls away from its end.
+export function Transcript({ me, id, messages, first, writing, following, onRedo, onRate }) {
+  const log = useRef();
+  useLayoutEffect(() => {
+    if (following.current) log.current.scrollTo(0, log.current.scrollHeight);
+  }, [id, messages.length, writing]);
+  function onScroll({ target }) {
+    following.current = target.scrollHeight - target.scrollTop - target.clientHeight < AT_END_PX;
+  }
+  function entry(message, at) {
+    const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(writing) };
+    if (message.role !== "user") {
+      const retry = at === messages.length - 1 && (() => onRedo(at));
+      const rate = !me.nobody && ((rating) => onRate({ at, rating }));
+      return html`<${Answer} ...${common} onRetry=${retry} onRate=${rate} />`;
+    }
+    return html`
+      ${
+        at === first &&
+        html`<p class="forgotten muted note">The model's memory begins here. The messages above no longer fit.</p>`
+      }
+      <${Question} ...${common} onEdit=${(question) => onRedo(at, question)} />`;
+  }
+  return html`
+    <div
+      class="messages"
+      ref=${log}
+      role="log"
+      aria-label="Conversation"
+      aria-busy=${String(Boolean(writing))}
+      tabindex="0"
+      onScroll=${onScroll}
+    >
+      ${!messages.length && html`<${Welcome} me=${me} />`}
+      ${messages.map(entry)}
+    </div>`;
+}
