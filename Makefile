@@ -21,6 +21,7 @@ lint:
 	@tools/bootstrap test
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
+	tools/biome check --error-on-warnings
 	.venv/bin/python -m pytest checks
 	.venv/bin/mypy
 	.venv/bin/mypy --platform win32 --cache-dir .mypy_cache/windows -p dcnr.platform.windows
@@ -30,3 +31,4 @@ format:
 	@tools/bootstrap test
 	.venv/bin/ruff format .
 	.venv/bin/ruff check --fix .
+	tools/biome check --write

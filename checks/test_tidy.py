@@ -5,8 +5,10 @@ from pathlib import Path
 
 from checks.files import at, code, module_name, package_files, report, suite_files
 from dcnr.session.notices import NOTICES
+from tests.sources import SRC
 
 LINES_MOST = 950
+SCRIPT_COLUMNS = 120
 BROAD = {
     "dcnr.runtime.worker": 2,
     "dcnr.runtime.driver": 1,
@@ -117,6 +119,17 @@ def test_files_can_be_read_in_one_sitting() -> None:
         f"{at(path, LINES_MOST + 1)}: found {lines} lines in the file, expected {LINES_MOST} at most"
         for path in EVERYTHING
         if (lines := path.read_text().count("\n")) > LINES_MOST
+    )
+
+
+def test_scripts_have_no_long_lines() -> None:
+    """Biome breaks neither templates nor comments."""
+    report(
+        f"{at(path, number)}: found {len(line)} columns, expected {SCRIPT_COLUMNS} at most"
+        for path in (SRC / "dcnr").rglob("*.js")
+        if path.parent.name != "vendor"
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if len(line) > SCRIPT_COLUMNS
     )
 
 
