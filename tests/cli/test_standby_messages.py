@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.cli.charter import standby_key
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.client.people import PersonalKey
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import parse_invite
 from dcnr.protocol import messages as m
+from dcnr.system.charter_drafts import standby_key
 from dcnr.trust.charter import Charter
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr

@@ -6,8 +6,7 @@ A charter file has all versions. The newest one may still need signatures: gover
 from __future__ import annotations
 
 import datetime
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -17,12 +16,11 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.charter import LISTS, charter_values, print_changes, print_charter, say_next
+from dcnr.cli.show.charter import charter_values, print_changes, print_charter, say_next
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.show.standbys import FOUNDER_ADVICE
-from dcnr.config import PROTOCOL_VERSION_MIN
-from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
+from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
 from dcnr.platform.durable import replace_durably
 from dcnr.roles.state import state_folder
@@ -30,7 +28,6 @@ from dcnr.system.addresses import parse_names
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft
-    from dcnr.trust.charter import Charter
 
 app = typer.Typer(help="Show and change who governs a community and what may run.", no_args_is_help=True)
 
@@ -121,33 +118,28 @@ def new(
 
     `dcnr orchestrator` founds a community without this command, too: then you are its only governor.
     """
-    from dcnr.trust.charter import APPROVALS, NAME_BYTES, Charter
+    from dcnr.system.charter_drafts import signed_draft
+    from dcnr.trust.amendments import founding_charter, updated_limits
+    from dcnr.trust.charter import APPROVALS, Charter
 
-    if (size := len(name.encode())) > NAME_BYTES:
-        raise UsageError(f"--name takes up to {NAME_BYTES} bytes in UTF-8, found {size}: choose a shorter one")
     signer = open_identity()
-    me = (signer.key.hex(),)
     here = state_folder() / "orchestrator"
-    governors = _with(me, _ids(governor, "--governor"))
-    charter = Charter(
+    wanted = Charter(
         name=name,
-        keys=governors,
-        threshold=len(governors) // 2 + 1 if threshold is None else threshold,
+        keys=_ids(governor, "--governor"),
         orchestrators=_ids(orchestrator, "--orchestrator") or (open_identity(here / "key").key.hex(),),
-        producers=_with(me, _ids(producer, "--producer")),
-        operators=_with(me, _ids(operator, "--operator")),
+        producers=_ids(producer, "--producer"),
+        operators=_ids(operator, "--operator"),
         networks=_ids(only_model, "--only-model") or None,
         datasets=_ids(only_dataset, "--only-dataset") or None,
         open=open,
-        limits=_limited({}, limit),
-        protocol_min=PROTOCOL_VERSION_MIN,
+        limits=updated_limits({}, _limits(limit)),
         expires=_expiry(expires),
         test=test,
         approvals=APPROVALS if approvals is None else approvals,
         vote=bool(vote),
-        gateway_keys=True,
     )
-    draft = signed_draft(charter, ())
+    draft = signed_draft(founding_charter(wanted, signer.key.hex(), threshold), (), signer)
     path = write_new(output or Path("charter.json"), draft)
     print_charter(draft)
     say_next(draft, path)
@@ -231,9 +223,10 @@ def propose(
 
     If two versions compete, the new one ends this fork: it continues the one that the file or the network follows.
     """
-    from dcnr.trust.charter import id_of
+    from dcnr.system.charter_drafts import amended, standby_key
+    from dcnr.trust.amendments import LISTS, Amendment
 
-    draft = read_files([file]) if file is not None else _running(network)
+    draft = _read([file]) if file is not None else _running(network)
     old = draft.newest.charter
     edits = {
         "keys": (add_governor, remove_governor),
@@ -244,15 +237,10 @@ def propose(
         "networks": (add_model, remove_model),
         "datasets": (add_dataset, remove_dataset),
     }
-    if id_of(old.to_bytes()) != draft.newest.id:
-        raise Unavailable(f"{draft.newest} of the charter has fields of a later release: update dcnr to change it")
-    changes: dict[str, Any] = {field: _edited(old, field, *edit) for field, edit in edits.items()}
-    changes |= {field: None for field, every in (("networks", any_model), ("datasets", any_dataset)) if every}
     if open and closed:
         raise UsageError("--open and --closed exclude each other")
     given = {
         "threshold": threshold,
-        "open": True if open else False if closed else None,
         "name": name,
         "test": False if end_test else None,
         "approvals": approvals,
@@ -260,50 +248,47 @@ def propose(
         "trusted_documents": trusted_documents,
         "standby_hours": standby_hours,
     }
-    changes |= {field: value for field, value in given.items() if value is not None}
-    changes["limits"] = _limited(old.limits, limit)
+    values: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
+    if open or closed:
+        values["open"] = open
+    if any_model:
+        values["networks"] = None
+    if any_dataset:
+        values["datasets"] = None
     if expires is not None:
-        changes["expires"] = _expiry(expires)
-    charter = replace(old, **changes)
-    fork = draft.charters.fork
-    if charter == old and not fork:
+        values["expires"] = _expiry(expires)
+    amendment = Amendment(
+        added={field: _ids(add, f"--add-{LISTS[field]}") for field, (add, _) in edits.items()},
+        removed={field: _ids(remove, f"--remove-{LISTS[field]}") for field, (_, remove) in edits.items()},
+        limits=_limits(limit),
+        values=values,
+    )
+    new = amended(draft, amendment, open_identity())
+    if new is None:
         raise UsageError("nothing changes: say what, for example --add-producer KEY (`dcnr charter propose --help`)")
-    before = draft.charters.envelopes
-    if draft.proposal is None:
-        named = fork or (draft.charters.newest,)
-        charter = replace(
-            charter,
-            version=1 + max(one.charter.version for one in named),
-            previous=tuple(sorted(one.id for one in named)),
-            takeover=0,
-        )
-    new = signed_draft(charter, before)
     print_changes(new)
     if file is None and output is None and new.proposal is None:
         _publish(new, network)
         return
-    path = write_new(output or Path(f"charter-{charter.version}.json"), new)
+    path = write_new(output or Path(f"charter-{new.newest.charter.version}.json"), new)
     say_next(new, path)
 
 
 @app.command("sign")
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
     """Sign the newest version in a charter file, and show its changes."""
-    from dcnr.system.charter_files import add_signature, read_draft, to_file
+    from dcnr.system.charter_drafts import countersigned
+    from dcnr.system.charter_files import to_file
 
-    draft = read_files([file])
+    draft = _read([file])
     print_changes(draft)
     signer = open_identity()
-    me = signer.key.hex()
-    if me in draft.newest.signers:
+    if signer.key.hex() in draft.newest.signers:
         say("You have signed it already.")
     elif draft.proposal is None:
         say("Your signature is not needed.")
-    elif not any(me in missing.keys for missing in draft.proposal.missing):
-        raise Refused(f"{draft.proposal} needs {draft.proposal.lacks}. Your key is {me}, so you cannot sign it")
     else:
-        signed = add_signature(draft.proposal.envelope, signer)
-        draft = read_draft((*draft.charters.envelopes, signed))
+        draft = countersigned(draft, signer)
         replace_durably(file, to_file(draft.envelopes))
         say(f"Your signature is in {file}.")
     say_next(draft, file)
@@ -312,7 +297,7 @@ def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebo
 @app.command("verify")
 def verify(files: FilesArgument) -> None:
     """Check every signature in a charter file. Of several copies with different signatures, check them together."""
-    draft = read_files(files)
+    draft = _read(files)
     for version in (*draft.charters.versions, *((draft.proposal,) if draft.proposal else ())):
         say(f"{version}, signed by")
         for key in sorted(version.signers) or ["nobody"]:
@@ -336,7 +321,7 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show who governs a community, and what may run."""
-    draft = read_files([file]) if file is not None else _running(network)
+    draft = _read([file]) if file is not None else _running(network)
     if json:
         newest = draft.newest
         missing = [{"count": one.count, "keys": one.keys} for one in newest.missing]
@@ -363,7 +348,7 @@ def show(
 @app.command("publish")
 def publish(files: FilesArgument, network: NetworkOption = None) -> None:
     """Make the network adopt the newest version in a charter file. Signatures in several copies are combined."""
-    draft = read_files(files)
+    draft = _read(files)
     if draft.proposal is not None:
         raise Refused(f"{draft.proposal} needs {draft.proposal.lacks}: they add them with `dcnr charter sign FILE`")
     print_changes(draft)
@@ -373,16 +358,10 @@ def publish(files: FilesArgument, network: NetworkOption = None) -> None:
 # --- files and the network -------------------------------------------------------------------------------------
 
 
-def read_files(files: Sequence[Path]) -> Draft:
-    from dcnr.system.charter_files import from_file, read_draft
+def _read(files: Sequence[Path]) -> Draft:
+    from dcnr.system.charter_drafts import read_files
 
-    copies = []
-    for file in files:
-        try:
-            copies.append(from_file(file.read_bytes()))
-        except ProtocolError as error:
-            raise ProtocolError(f"{file}: {error}") from error
-    return read_draft(*copies)
+    return read_files(files)
 
 
 def _running(network: str | None) -> Draft:
@@ -411,29 +390,6 @@ def write_new(path: Path, draft: Draft) -> Path:
     return path
 
 
-def signed_draft(charter: Charter, before: Sequence[bytes], key: Path | None = None) -> Draft:
-    """Appends ``charter`` to the versions ``before``, signed by the user (or with ``key``) if that signature is needed. Raises :class:`UsageError`."""
-    from dcnr.system.charter_files import read_draft, seal
-    from dcnr.trust.charter import read_charter
-
-    if not charter.orchestrators:
-        raise UsageError("a community needs an orchestrator: without one, nobody could use or change it")
-    if charter.threshold > len(charter.keys):
-        raise UsageError(
-            f"{charter.threshold} governors must sign new versions, and there would be {len(charter.keys)}: choose a lower --threshold"
-        )
-    payload = charter.to_bytes()
-    try:
-        read_charter(payload)
-    except ProtocolError as error:
-        raise UsageError(str(error).removeprefix("malformed charter: ")) from error
-    unsigned = read_draft((*before, seal(payload)))
-    assert unsigned.proposal is not None
-    signer = open_identity(key)
-    counts = any(signer.key.hex() in missing.keys for missing in unsigned.proposal.missing)
-    return read_draft((*before, seal(payload, signer))) if counts else unsigned
-
-
 # --- options ---------------------------------------------------------------------------------------------------
 
 
@@ -453,48 +409,18 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(ids))
 
 
-def _with(first: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys((*first, *others)))
-
-
-def standby_key(charter: Charter, name: str) -> str:
-    """Returns the key of the charter's standby whose id is ``name``, whole or as `dcnr status` shortens it; otherwise ``name``."""
-    from dcnr.membership.identity import peer_of
-
-    ids = ((key, peer_of(bytes.fromhex(key))) for key in charter.standbys)
-    return next((key for key, id in ids if name in (id, id[:12])), name)
-
-
-def _edited(old: Charter, field: str, add: Keys, remove: Keys) -> tuple[str, ...] | None:
-    """Returns a charter's list ``field`` after additions and removals. Raises :class:`UsageError` if one would change nothing."""
-    before: tuple[str, ...] | None = getattr(old, field)
-    word = LISTS[field]
-    added, removed = _ids(add, f"--add-{word}"), _ids(remove, f"--remove-{word}")
-    for one in added:
-        if one in (before or ()):
-            raise UsageError(f"--add-{word} {one}: the charter names it already")
-    for one in removed:
-        if one not in (before or ()):
-            raise UsageError(f"--remove-{word} {one}: the charter does not name it (`dcnr charter show`)")
-    if not added and not removed:
-        return before
-    return tuple(one for one in (*(before or ()), *added) if one not in removed)
-
-
-def _limited(old: Mapping[str, int], given: list[str] | None) -> dict[str, int]:
-    """Returns the charter's limits updated with the values of ``--limit``. Raises :class:`UsageError`."""
+def _limits(given: list[str] | None) -> dict[str, int | None]:
+    """Parses the values of ``--limit``; ``None`` removes a limit. Raises :class:`UsageError`."""
     from dcnr.trust.charter import LIMITS
 
-    limits = dict(old)
+    limits: dict[str, int | None] = {}
     for text in (part for one in given or () for part in one.split(",")):
         name, _, number = text.partition("=")
         if name not in LIMITS or not (number == "none" or (number.isascii() and number.isdecimal())):
             raise UsageError(f"--limit takes {' or '.join(f'{known}=NUMBER' for known in LIMITS)}, found {text!r}")
         if name == "unvetted" and number != "none" and int(number) > 100:
             raise UsageError(f"--limit unvetted takes a percentage from 0 to 100, found {number}")
-        limits.pop(name, None)
-        if number != "none":
-            limits[name] = int(number)
+        limits[name] = None if number == "none" else int(number)
     return limits
 
 

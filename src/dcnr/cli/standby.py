@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli.charter import read_files, signed_draft, standby_key, write_new
+from dcnr.cli.charter import write_new
 from dcnr.cli.connection import leave_note, standby_address
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import (
@@ -25,6 +25,7 @@ from dcnr.cli.gateway import (
     open_keys,
     parse_origins,
 )
+from dcnr.cli.identity import open_identity
 from dcnr.cli.metrics import MetricsOption, open_metrics
 from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
@@ -148,6 +149,7 @@ def take_over(
     Changes that the standby has not copied are lost. The command refuses while the store answers, or if a standby that answers is fresher.
     """
     from dcnr.protocol import messages as m
+    from dcnr.system.charter_drafts import read_files, signed_draft, standby_key
     from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.takeover import takeover_charter
 
@@ -170,7 +172,7 @@ def take_over(
     if file is None:
         charters = read_draft(copy.charters).charters
         own = standby_key(charters.current, copy.state.peer)
-        draft = signed_draft(takeover_charter(charters, own, time.time()), charters.envelopes, key)
+        draft = signed_draft(takeover_charter(charters, own, time.time()), charters.envelopes, open_identity(key))
     else:
         draft = read_files([file])
     print_changes(draft)

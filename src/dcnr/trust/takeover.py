@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dcnr.trust.amendments import as_next_version
 from dcnr.trust.charter import Charter, Charters, Version
 
 
 def takeover_charter(charters: Charters, key: str, unix_s: float) -> Charter:
     """Returns the next charter version, whose only orchestrator is the standby with this key. It also ends a fork."""
-    named, old = charters.fork or (charters.newest,), charters.current
+    old = charters.current
     return replace(
-        old,
-        version=1 + max(one.charter.version for one in named),
-        previous=tuple(sorted(one.id for one in named)),
+        as_next_version(old, charters),
         orchestrators=(key,),
         standbys=tuple(other for other in old.standbys if other != key),
         takeover=int(unix_s),

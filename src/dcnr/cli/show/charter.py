@@ -16,16 +16,6 @@ if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft
     from dcnr.trust.charter import Charter
 
-LISTS = {
-    "keys": "governor",
-    "orchestrators": "orchestrator",
-    "producers": "producer",
-    "operators": "operator",
-    "standbys": "standby",
-    "networks": "model",
-    "datasets": "dataset",
-}
-"""Fields of a charter that are lists, with the word for one entry in options and messages."""
 WIDTH = 15
 
 
@@ -35,6 +25,8 @@ def charter_values(charter: Charter) -> dict[str, Any]:
 
 
 def print_charter(draft: Draft) -> None:
+    from dcnr.trust.amendments import LISTS
+
     newest = draft.newest
     charter, me = newest.charter, own_key()
     rows: list[tuple[str, Iterable[str]]] = [
@@ -93,6 +85,8 @@ def print_changes(draft: Draft) -> None:
 
 def _differences(old: Charter, new: Charter) -> Iterator[str]:
     """Yields a description of each difference between two charter versions."""
+    from dcnr.trust.amendments import LISTS
+
     if new.takeover:
         yield "a standby takes over: its copy becomes the store, and the present store is never written again"
     for field, word in LISTS.items():
