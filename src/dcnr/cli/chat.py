@@ -87,7 +87,7 @@ def chat(
             elif think and not (has_thinking_switch(template) or reasoning_markers(template, "")):
                 warn(f"--think has no effect, because the chat template of {target} has no thinking mode")
             if sys.stdin.isatty():
-                switch = ". Thinking is off: --think turns it on" * (has_thinking_switch(template) and not think)
+                switch = ". Thinking is off: --think turns it on" if has_thinking_switch(template) and not think else ""
                 warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends{switch}")
             Terminal(loop, conversation).talk()
 

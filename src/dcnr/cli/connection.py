@@ -150,7 +150,9 @@ def _refuse_if_taken_over() -> None:
 
     for home in ("up", "orchestrator"):
         marker = state_folder() / home / "store" / SUPERSEDED
-        if marker.is_file() and (reason := takeover_reason(read_file(marker))):
+        if not marker.is_file():
+            continue
+        if reason := takeover_reason(read_file(marker)):
             raise Unreachable(reason)
 
 
@@ -165,7 +167,10 @@ def standby_address(home: Path) -> str:
 def _awaited() -> list[UpNote]:
     """Returns the networks that run on this machine. If there is none but one is starting, first waits for it."""
     end, announced = time.monotonic() + START_MOST_S, False
-    while not (running := running_networks()) and (starting := every_network()) and time.monotonic() < end:
+    while not (running := running_networks()):
+        starting = every_network()
+        if not starting or time.monotonic() >= end:
+            break
         if not announced:
             warn(f"waiting for the network that process {starting[0].pid} is starting")
             announced = True

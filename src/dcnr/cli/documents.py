@@ -63,7 +63,9 @@ def add(
                 try:
                     if path.suffix.lower() not in FORMATS and path not in paths:
                         report(name, "skipped", "not a supported format: save it as PDF or DOCX")
-                    elif hashlib.sha256(data := read_bytes(path)).hexdigest() == hashes.get(name):
+                        continue
+                    data = read_bytes(path)
+                    if hashlib.sha256(data).hexdigest() == hashes.get(name):
                         report(name, "unchanged")
                     else:
                         document, note = runner.run(reader.read(name, data))
@@ -90,7 +92,8 @@ def _delete(net: Client, document: DocumentInfo) -> list[str]:
 
 
 def _holding(datasets: Iterable[str]) -> str:
-    return (names := ", ".join(datasets)) and f"frozen datasets still hold its text: {names}"
+    names = ", ".join(datasets)
+    return f"frozen datasets still hold its text: {names}" if names else ""
 
 
 @app.command("list")
@@ -117,7 +120,8 @@ def remove(
     with open_client(network) as net:
         documents = net.documents()
         for one in dict.fromkeys(one for name in names for one in _meant(name, documents)):
-            note = _holding(datasets := _delete(net, one))
+            datasets = _delete(net, one)
+            note = _holding(datasets)
             print_result(json, {"name": one.name, "datasets": datasets}, f"removed {one.name}{note and ': '}{note}")
         tell_mirrored(net, "people")
 
@@ -129,8 +133,9 @@ def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo
     named = [one for one in documents if one.name == name] or [
         one for one in documents if one.name.endswith(f"/{name}")
     ]
-    if len(numbered) + len(named) + bool(inside) != 1:
-        found = ", ".join(f"{one.number} ({one.name})" for one in (*numbered, *named, *inside[:1])) or "none"
+    meanings = (*numbered, *named, *inside[:1])  # One document stands for its folder.
+    if len(meanings) != 1:
+        found = ", ".join(f"{one.number} ({one.name})" for one in meanings) or "none"
         raise UnknownName(f"{given}: expected one document or folder of `dcnr documents list`, found {found}")
     return numbered or named or inside
 

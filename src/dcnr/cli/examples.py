@@ -11,6 +11,8 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, warn
 
+_TITLE_CHARACTERS = 80
+
 app = typer.Typer(help="List, remove and reopen people's examples.", no_args_is_help=True)
 
 SubmissionArgument = Annotated[str, typer.Argument(metavar="NUMBER|ID", help="As `dcnr examples list` shows it.")]
@@ -38,7 +40,9 @@ def list_examples(
 
 def _preview(submission: dict[str, Any]) -> str:
     example, document = submission["example"], submission.get("document")
-    return f"{example['prompt'][-1]['content'] if example else document['name'] if document else '':.80}"
+    if example:
+        return str(example["prompt"][-1]["content"])[:_TITLE_CHARACTERS]
+    return str(document["name"])[:_TITLE_CHARACTERS] if document else ""
 
 
 @app.command("show")

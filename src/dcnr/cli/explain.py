@@ -76,7 +76,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
     return {
         "pnode": info.descriptor.peer,
         "state": f"{node_state(info)}, heard {info.silent_s:.1f} s ago",
-        "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' * (threads != 1)}, "
+        "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' if threads != 1 else ''}, "
         f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
         "gpu": gpu_of(info),
         "group": group_of(info),

@@ -141,7 +141,7 @@ def export_hf(
         json,
         {"folder": str(folder), "name": weights.name, "step": weights.step, "dtype": dtype, "files": files},
         f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}"
-        + f"; a peft adapter for {base} (--merge writes a complete model)" * bool(base),
+        + (f"; a peft adapter for {base} (--merge writes a complete model)" if base else ""),
     )
 
 
@@ -190,7 +190,7 @@ def export_gguf(
         line += f"; a LoRA adapter for {base.origin.get('file', base.name)} (--merge writes a complete model)"
     beside = str(modelfile) if modelfile.exists() else None
     facts |= {"adapter_for": base and base.name, "modelfile": beside, "warnings": remarks}
-    print_result(json, facts, line + f"; for Ollama: {beside}" * bool(beside))
+    print_result(json, facts, line + (f"; for Ollama: {beside}" if beside else ""))
 
 
 def _written(file: Path, weights: Weights, dtype: str) -> tuple[dict[str, object], str]:
@@ -212,7 +212,7 @@ def _check_target(file: Path, suffix: str, force: bool) -> None:
 
 def _named(weights: Weights) -> str:
     """Returns the name of the weights, with their step if they have one. For a release, "step 0" would suggest that it is untrained."""
-    return weights.name + f", step {weights.step}" * bool(weights.step)
+    return weights.name + (f", step {weights.step}" if weights.step else "")
 
 
 @contextmanager

@@ -42,7 +42,10 @@ def pnode_keywords(flags: Mapping[str, Any]) -> dict[str, Any]:
     keywords = {}
     for name, value in flags.items():
         declared, parse = PNODE[name], PNODE[name].metadata["parse"]
-        keywords[declared.name] = declared.default if value is None else parse(value, spelled(name)) if parse else value
+        if value is None:
+            keywords[declared.name] = declared.default
+        else:
+            keywords[declared.name] = parse(value, spelled(name)) if parse else value
     return keywords
 
 

@@ -176,7 +176,8 @@ class CommunityKeys:
         self._is_new = not self._file.exists()
 
     def open(self, url: str, access: str) -> tuple[str, ...]:
-        """Returns the keys that ``access`` demands, and tells the user, or else `dcnr up`. Raises :class:`Unavailable`, ``OSError``."""
+        """Returns the API keys that ``access``, a ``LocalAccess``, demands, and tells the user about them. A gateway that `dcnr up` has
+        started writes ``access`` to a file instead, for :meth:`tell_reported`. Raises :class:`Unavailable`, ``OSError``."""
         from dcnr.roles.local_access import LocalAccess
         from dcnr.roles.process import supervised
         from dcnr.runtime.keys import open_api_keys
@@ -189,9 +190,8 @@ class CommunityKeys:
                 f"warning: {url} needs no key, because this community was founded before version 0.4. A reverse proxy on this machine "
                 f"would give everybody the owner's rights. To demand a key, add --api-key-file {quote(str(self._file))}"
             )
-        elif keys and (
-            self._is_new or sys.stderr.isatty()
-        ):  # A service's log does not get the key again at each start.
+        # A service's log does not get the key again at each start.
+        elif keys and (self._is_new or sys.stderr.isatty()):
             warn(f"API key for {url}, kept in {self._file}:  {keys[0]}")
             warn(f"this link opens the dashboard with it:  {url}/#key={keys[0]}")
         elif keys:

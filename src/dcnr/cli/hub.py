@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from dcnr.huggingface.sources import Source
     from dcnr.session.release import ReleaseInfo
 
+_SUFFIX_DIGITS = 8
+"""Digits of a hash that tell apart releases with the same default name."""
 ContextOption = Annotated[
     int | None,
     typer.Option(
@@ -281,7 +283,7 @@ def _free_name(net: Client, origin: Mapping[str, str | int], same_file: Sequence
         "another tokenizer or chat template" if taken.release.origin.get("digest") == digest else "other weights"
     )
     suffix = same_file[-1].release.id if same_file else digest
-    free = f"{name}-{suffix[:8]}"
+    free = f"{name}-{suffix[:_SUFFIX_DIGITS]}"
     warn(f"the release {name} has {difference} and never changes: use the name {free} for this import")
     return free
 
@@ -382,7 +384,7 @@ def _facts(on_hub: OnHub, left: int, definition: Definition, net: Client) -> dic
     from dcnr.planning.memory import fitting
 
     cached = on_hub.size_bytes - left
-    download = size(left) + f"; {size(cached)} are in the cache" * bool(cached)
+    download = size(left) + (f"; {size(cached)} are in the cache" if cached else "")
     return {
         "model": f"{on_hub.name}, revision {on_hub.revision[:12]}",
         "parameters": analyse(definition).shown_parameters(number),

@@ -73,7 +73,8 @@ def invite(
             net.revoke_invite(created.invite, False)
             raise UnknownName(f"{error}. Add the person first:  dcnr people add {quote(person)}") from error
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
-        warn_of(reachability_warnings(status := net.status()))
+        status = net.status()
+        warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
     addresses = tuple(dict.fromkeys((*(given or created.addresses), *standbys)))
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
@@ -86,7 +87,7 @@ def invite(
         import segno
 
         segno.make(text, error="l").terminal(out=sys.stdout, compact=True)
-    warn(f"For {uses} machine{'s' * (uses != 1)}, valid for {days:g} day{'s' * (days != 1)}.")
+    warn(f"For {uses} machine{'s' if uses != 1 else ''}, valid for {days:g} day{'s' if days != 1 else ''}.")
     # Standard error often goes to a log, which must not get the invite's key.
     shown = text if sys.stderr.isatty() else "INVITE"
     if not given and all(map(is_local, issued.addresses)):
@@ -169,7 +170,8 @@ def _origin(environment: Path) -> str:
         return (environment / "source").read_text("utf-8").strip()
     recorded = loads(distribution("dcnr").read_text("direct_url.json") or "{}")
     url: str = recorded.get("url", "")
-    if (git := recorded.get("vcs_info")) and not url.startswith("file:"):
+    git = recorded.get("vcs_info")
+    if git and not url.startswith("file:"):
         return f"git+{url}@{git['commit_id']}"
     return url
 
@@ -259,5 +261,5 @@ def revoke(
         tell_mirrored(net, "community")
     if joined and not members:
         warn(
-            f"{joined} machine{'s' * (joined != 1)} joined by it and can stay. To exclude them too:  dcnr invite revoke {invite} --members"
+            f"{joined} machine{'s' if joined != 1 else ''} joined by it and can stay. To exclude them too:  dcnr invite revoke {invite} --members"
         )

@@ -245,7 +245,7 @@ def _on_lan() -> Invite:
     if not communities:
         raise Unavailable(
             "no community was found on the local network. Its orchestrator must listen on an address of this network, and needs the "
-            "extra `lan`" + f". {LOCAL_NETWORK_PRIVACY}" * (sys.platform == "darwin")
+            "extra `lan`" + (f". {LOCAL_NETWORK_PRIVACY}" if sys.platform == "darwin" else "")
         )
     if len(communities) > 1:
         lines = "\n".join(f"  dcnr join '{each.invite}'    # {each.name}" for each in communities)
@@ -287,7 +287,9 @@ def pause(
             "`dcnr join` or `dcnr service restart` starts it" if undo else "It starts paused, until `dcnr pause --undo`"
         )
         say(f"this machine's PNode is {'not paused any more, but' if undo else 'paused, and'} does not run. {outlook}")
-    elif "group" in (current := settings.load(folder)):
+        return
+    current = settings.load(folder)
+    if "group" in current:
         say("this is a group machine, which has no PNode: only a pause at its leader stops it")
     elif undo:
         limits = settings.parse_limits(current)

@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -94,7 +95,7 @@ def _hoisted(arguments: list[str]) -> list[str]:
         elif word.partition("=")[0] in ANYWHERE:
             first.append(word)
             if word == "--config":
-                first += [value for value in (next(words, None),) if value is not None]
+                first += islice(words, 1)  # The file's name, if there is one.
         else:
             rest.append(word)
     return first + rest
@@ -134,7 +135,7 @@ def options(root: Command) -> Iterator[Option]:
 def also(path: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the path of the same command under its alias in :data:`FIRST_NAMES`, or ``path`` if it has none."""
     names = FIRST_NAMES | {first: name for name, first in FIRST_NAMES.items()}
-    return (*(names.get(word, word) for word in path[:1]), *path[1:])
+    return (names.get(path[0], path[0]), *path[1:]) if path else ()
 
 
 def _key(flag: str) -> str:

@@ -152,7 +152,7 @@ def show(
             "vnodes": len(definition.nodes),
             "kernel groups": len(analysed.groups),
             "parameters": analysed.shown_parameters(),
-            "parameter bytes": f"{parameters:,}" + " if dequantized" * analysed.gguf,
+            "parameter bytes": f"{parameters:,}" + (" if dequantized" if analysed.gguf else ""),
             **({"tensor types": ", ".join(analysed.tensor_types)} if analysed.gguf else {}),
             **_lengths(analysed),
         }

@@ -71,7 +71,8 @@ def check(
         print_json(facts | results | {"passed": not failed})
     else:
         verdict = f"FAILED: {', '.join(failed)}" if failed else "passed"
-        verdict += _ONLY_INT8 * (failed == ["int8"])
+        if failed == ["int8"]:
+            verdict += _ONLY_INT8
         print_fields(facts | {part: _summary(results[part]) for part in _PARTS} | {"verdict": verdict})
     if failed:
         raise typer.Exit(EXIT_FAILURE)

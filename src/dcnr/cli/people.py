@@ -58,14 +58,14 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
             spare = {f"standby link {number}": other for number, other in enumerate(others, 1)}
             print_fields({"link": link, **spare, "API key": new.key, "base URL": f"{base}/v1"})
             warn(
-                f"Send the link{'s' * bool(others)} to {new.name} alone: whoever has {'one' if others else 'it'} can act as this person."
+                f"Send the link{'s' if others else ''} to {new.name} alone: whoever has {'one' if others else 'it'} can act as this person."
             )
             if not (url or new.url):
                 warn(
                     "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
                 )
             warn_of_plain_http(base)
-        if status := tell_mirrored(net, "people", _BLOCK * renew):
+        if status := tell_mirrored(net, "people", _BLOCK if renew else ""):
             warn_of(reachability_warnings(status))
 
 

@@ -49,7 +49,7 @@ def came_from(info: ReleaseInfo) -> str:
         case {"gguf": name, "quantization": quantization, **more}:
             keys = ("file", "revision", "base_model")
             known = (f"{key.replace('_', ' ')} {more[key]}" for key in keys if key in more)
-            return ", ".join([f"{name}{' in Ollama' * ('ollama' in more)}", f"GGUF {quantization}", *known])
+            return ", ".join([f"{name}{' in Ollama' if 'ollama' in more else ''}", f"GGUF {quantization}", *known])
         case {"hub": hub, "revision": revision}:
             return f"{hub}, revision {str(revision)[:12]}"
         case {"folder": folder}:
@@ -80,7 +80,17 @@ def _is_current(info: ReleaseInfo) -> str:
 def print_releases(releases: Sequence[ReleaseInfo]) -> None:
     adapters = any(info.release.base_id for info in releases)
     print_table(
-        ("release", "name", "size", "license", "current", "sessions", *["LoRA adapter"] * adapters, "model", "from"),
+        (
+            "release",
+            "name",
+            "size",
+            "license",
+            "current",
+            "sessions",
+            *(["LoRA adapter"] if adapters else []),
+            "model",
+            "from",
+        ),
         (
             (
                 info.id[:12],
@@ -89,7 +99,7 @@ def print_releases(releases: Sequence[ReleaseInfo]) -> None:
                 info.release.licence or "-",
                 "yes" if info.current else "of its model" if info.promoted else "",
                 len(info.used_by),
-                *[_adapter(info.release)] * adapters,
+                *([_adapter(info.release)] if adapters else []),
                 info.shown_model,
                 came_from(info),
             )
@@ -128,7 +138,7 @@ def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> N
         "license": release.licence or "not known",
         "from": came_from(info),
         "data": release.origin.get("data", ""),
-        "exactness": NOT_REPEATABLE * is_mixed(release.origin),
+        "exactness": NOT_REPEATABLE if is_mixed(release.origin) else "",
         "added": moment(info.added_unix_s),
         "standing": _standing(info),
         **(details or {}),

@@ -131,7 +131,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     }
     facts |= {"reason": names.in_text(info.reason), "created": moment(info.created_unix_s), "checkpoints": commits}
     facts["log entries"] = len(files.entries)
-    facts["exactness"] = NOT_REPEATABLE * recorded.mixed
+    facts["exactness"] = NOT_REPEATABLE if recorded.mixed else ""
     if info.validation:
         facts["validation"] = (describe(parse(Evaluated.kind, info.validation)) or "").removeprefix("validation ")
     facts |= audits_in_words(audit_facts(info), nodes)
@@ -220,7 +220,7 @@ def gc(
     for key in keys:
         say(key)
     done = "would be deleted" if dry_run else "deleted"
-    say(f"{len(keys)} object{'s' * (len(keys) != 1)} {done}")
+    say(f"{len(keys)} object{'s' if len(keys) != 1 else ''} {done}")
 
 
 @app.command("resume")

@@ -48,7 +48,7 @@ def export(
         replace_whole(output, as_csv(curves).encode())
     except OSError as error:
         raise Unavailable(f"--output: {output} cannot be written: {error.strerror or error}") from error
-    warn(f"wrote {len(curves):,} step{'s' * (len(curves) != 1)} to {output}")
+    warn(f"wrote {len(curves):,} step{'s' if len(curves) != 1 else ''} to {output}")
 
 
 def read_curves(net: Client, session: str) -> Curves:

@@ -37,6 +37,9 @@ from dcnr.system.addresses import parse_listen
 if TYPE_CHECKING:
     from dcnr.protocol.messages import Message
 
+_POLL_S = 0.5
+_NOTABLE_LAG_S = 60
+"""Time by which a standby's copy of sessions and datasets may be older than that of the charter before a takeover warns of it."""
 HomeOption = Annotated[
     Path | None,
     typer.Option(help="Folder for the standby's key, log and mirror. Default: ~/.local/state/dcnr/standby."),
@@ -165,7 +168,7 @@ def take_over(
         f"This standby's copy of the charter, members, people and current model is {duration(copy.state.age_s)} old. Later changes "
         "are missing: repeat removals of people and machines, key renewals, withdrawals and rollbacks."
     )
-    if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + 60:
+    if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + _NOTABLE_LAG_S:
         warn("Its sessions, datasets and other releases may be older.")
     if not copy.state.direct:
         warn("Other machines may not reach this one: forward the port of its --listen in the router's settings.")
@@ -179,8 +182,8 @@ def take_over(
     if draft.proposal is not None:
         if key is not None and file is None and draft.envelopes[-1] == seal(draft.newest.charter.to_bytes()):
             warn(f"{key} is not the key of a governor.")
-        names = (Path(f"charter-{draft.newest.charter.version}{f'-{n}' * (n > 1)}.json") for n in itertools.count(1))
-        say_next(draft, file := file or write_new(next(name for name in names if not name.exists()), draft))
+        file = file or write_new(_free_charter_file(draft.newest.charter.version), draft)
+        say_next(draft, file)
         raise Refused(f"nothing has changed yet: give a governor's --key FILE, or {file} with all signatures")
     _call(address, m.TakeOver(charters=draft.charters.envelopes, catch_up=catch_up))
     _await_store(folder, address)
@@ -188,6 +191,14 @@ def take_over(
     warn(
         "Give people the address of this gateway, and new members a new invite: older ones may only name the former store."
     )
+
+
+def _free_charter_file(version: int) -> Path:
+    """Returns the first of charter-VERSION.json, charter-VERSION-2.json and so on that does not exist."""
+    path, copies = Path(f"charter-{version}.json"), itertools.count(2)
+    while path.exists():
+        path = Path(f"charter-{version}-{next(copies)}.json")
+    return path
 
 
 def _await_store(folder: Path, address: str) -> None:
@@ -200,7 +211,7 @@ def _await_store(folder: Path, address: str) -> None:
                 return
         except DCNRError:
             pass
-        threading.Event().wait(0.5)
+        threading.Event().wait(_POLL_S)
     raise Unavailable("the standby has ended during its takeover: its output says why, and its next start continues")
 
 
@@ -230,7 +241,7 @@ def block(
     if name is None:
         blocked = mirror.list_now(BLOCKED)
         for key, person in people.items():
-            say(printable(person.name) + "  (blocked)" * (key in blocked))
+            say(printable(person.name) + ("  (blocked)" if key in blocked else ""))
         return
     if (found := people.get(f"{BLOCKED}{key_sha256(name.strip())}") or directory.by_name(name)) is None:
         raise UnknownName("this standby knows nobody with that name or key: `dcnr people block` lists its people")

@@ -59,7 +59,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     else:
         print_fields(
             {
-                "orchestrator": now.descriptor.peer[:12] + ", a standby" * now.is_standby,
+                "orchestrator": now.descriptor.peer[:12] + (", a standby" if now.is_standby else ""),
                 "addresses": " ".join(now.descriptor.addresses),
                 "up for": duration(now.uptime_s),
                 "pnodes": now.nodes,

@@ -56,9 +56,9 @@ def check(
     else:
         for finding in findings:
             after = "repaired" if finding.key not in left else "it has a copy" if finding.has_copy else ""
-            part_of = f" (of {finding.part_of})" * bool(finding.part_of)
+            part_of = f" (of {finding.part_of})" if finding.part_of else ""
             say(printable(f"{finding.key}{part_of} is {finding.problem}" + (f": {after}" if after else "")))
-        counts = f"{len(findings)} problem{'s' * (len(findings) != 1)}, {len(findings) - len(left)} repaired"
+        counts = f"{len(findings)} problem{'s' if len(findings) != 1 else ''}, {len(findings) - len(left)} repaired"
         say(f"store {url}: {counts if findings else 'nothing is missing or damaged'}")
     if left:
         advice = "docs/guides/store-mirror.md says what is lost with each object"
@@ -139,7 +139,7 @@ async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]
     except DCNRError as error:
         warn(f"PNodes were not asked: {error}")
         return keys
-    warn(f"asking PNodes for {len(states)} state{'s' * (len(states) > 1)}")
+    warn(f"asking PNodes for {len(states)} state{'s' if len(states) > 1 else ''}")
     until = time.monotonic() + _QUIET_S
     while states and time.monotonic() < until:
         await asyncio.sleep(0.5)

@@ -43,7 +43,9 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
         print_json({"examples": DATA.train, "tokens": DATA.mean_tokens, "models": found})
         return
     free = size(sum(one.group_bytes for one in candidates))
-    say(f"All figures are predictions, for {len(candidates)} PNode{'s' * (len(candidates) != 1)} with {free} free.")
+    say(
+        f"All figures are predictions, for {len(candidates)} PNode{'s' if len(candidates) != 1 else ''} with {free} free."
+    )
     if not candidates:
         say("Start one with `dcnr pnode` or `dcnr join`, or describe machines with --pnodes FILE.")
     say(f"\nServing in the precision {VARIANT}: one sequence of {DATA.mean_tokens} tokens")
@@ -64,4 +66,4 @@ def _cells(forecast: Mapping[str, Any], figure: str) -> tuple[str, str, str]:
     memory, count = size(forecast["memory_bytes"]), len(forecast["pnodes"])
     if forecast["placement"] is None:
         return memory, "-", "no"
-    return memory, f"{forecast[figure]:.1f}", _PLACEMENTS[forecast["placement"]].format(count, "s" * (count > 1))
+    return memory, f"{forecast[figure]:.1f}", _PLACEMENTS[forecast["placement"]].format(count, "s" if count > 1 else "")

@@ -141,7 +141,7 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
             )
         return
     if not certificates:
-        warn("No operator has certified a PNode yet." + " `dcnr trust issue PNODE` does it." * mine)
+        warn("No operator has certified a PNode yet." + (" `dcnr trust issue PNODE` does it." if mine else ""))
         return
     me = own_key()
     print_table(
@@ -150,7 +150,7 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
             (
                 info.subject[:12],
                 _kind(info.subject),
-                f"{info.operator[:12]}{' (you)' * (info.operator == me)}",
+                f"{info.operator[:12]}{' (you)' if info.operator == me else ''}",
                 _state(info, known.unix_s),
             )
             for info in certificates

@@ -233,7 +233,7 @@ def up(
         return
     sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
-        summary = f"{pnodes} PNode{'s' * (pnodes > 1)} of {threads} thread{'s' * (threads > 1)}"
+        summary = f"{pnodes} PNode{'s' if pnodes > 1 else ''} of {threads} thread{'s' if threads > 1 else ''}"
         if orchestrators > 1:
             summary = f"{orchestrators} orchestrators, {summary}"
         say(f"network at {net.address}: {summary}, home {folder}" + (f", store {store}" if store else ""))
@@ -259,7 +259,10 @@ def _report_start(child: Child) -> None:
 
     # On standard error, so that the first line of the output is the network's address.
     if child.ready:
-        warn(f"{child.title} is ready at {child.address}" + f", folder {child.name}" * (child.title != child.name))
+        warn(
+            f"{child.title} is ready at {child.address}"
+            + (f", folder {child.name}" if child.title != child.name else "")
+        )
         _report_log(child)
         if (gpu := GpuReport.load(child.home)) is not None and not gpu.failure:
             warn(f"{child.title}: {gpu.name} has passed its self-test, and computes in sessions with --exact mixed")

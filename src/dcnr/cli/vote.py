@@ -83,7 +83,8 @@ def open_after_training(net: Client, run: Run, follow: Callable[[], bool], netwo
     try:
         if not follow():
             return
-        if (info := run.info()).state != "finished":
+        info = run.info()
+        if info.state != "finished":
             raise Refused(f"session {session} is {info.state} at step {info.step:,} of {info.steps:,}")
         compare_with_current(net, run, json)
         del left[0]
@@ -104,7 +105,7 @@ def _print(tally: dict[str, Any], json: bool) -> None:
     fields = {
         "vote": f"{tally['vote']}, opened {moment(tally['opened_unix_s'])}",
         "candidate": tally["candidate"],
-        "against": tally["current"] + ", which is not current any more" * tally["outdated"],
+        "against": tally["current"] + (", which is not current any more" if tally["outdated"] else ""),
         "outcome": tally["outcome"],
         "ballots": f"{tally['for_candidate']} for the candidate, {tally['for_current']} against, {tally['ties']} tied; "
         f"{tally['quota']} per person",

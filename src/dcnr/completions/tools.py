@@ -45,7 +45,8 @@ class Tool:
         with suppress(ValueError):
             # An unconstrained model may choose another name for the only argument.
             values = parsed_json(arguments)
-            if isinstance(text := values.get("input", next(iter(values.values()), "")), str):
+            text = values.get("input", next(iter(values.values()), ""))
+            if isinstance(text, str):
                 return {"input": text}
         return {"input": arguments}
 
@@ -66,9 +67,11 @@ def read_tools(fields: Fields, limits: Limits) -> dict[str, Tool]:
             continue  # The model is shown all tools, so there is nothing to search for.
         namespace = entry if entry.get("type") == "namespace" else Fields({})
         for member in entry.objects("tools", limits.http_tools) if namespace is entry else [entry]:
-            details = details_of(member, kind := _read_kind(member))
+            kind = _read_kind(member)
+            details = details_of(member, kind)
             tool = _read_tool(details, namespace, custom=kind == "custom")
-            if not (tool.name and NAME.fullmatch(name := _qualified(tool.namespace, tool.name))):
+            name = _qualified(tool.namespace, tool.name)
+            if not (tool.name and NAME.fullmatch(name)):
                 raise details.wrong("name", "1 to 128 letters, digits or _ - . :, including those of a namespace")
             if name in tools:
                 raise details.refused("name", f"two tools are named {name!r}")
@@ -157,7 +160,8 @@ def read_call(call: Fields, id_name: str) -> dict[str, Any]:
     text = given if isinstance(given, str) else json.dumps(given)
     arguments = {"invalid_arguments": _encodable(text)}
     with suppress(ValueError):
-        if isinstance(value := parsed_json(text), dict):
+        value = parsed_json(text)
+        if isinstance(value, dict):
             arguments = json.loads(_encodable(json.dumps(value, ensure_ascii=False)))
     name = re.sub(f"(?s)(?!{NAME.pattern}).", "_", name[:128])
     return template_call(_encodable(str(call.get(id_name) or "")), name, arguments)

@@ -75,8 +75,12 @@ async def _decode(model: TextModel, prompt: Prompt, max_tokens: int, most: int) 
                     yield TextChunk(tokens=1)
                     continue
                 piece = parser.push(text.push(token)).content
-                answered += bool(answered or piece)
-                finish = "stop" if text.stopped or token in model.ends else "length" if answered >= most else ""
+                if answered or piece:  # The tokens of the reasoning before the answer do not count.
+                    answered += 1
+                if text.stopped or token in model.ends:
+                    finish = "stop"
+                elif answered >= most:
+                    finish = "length"
                 rest = parser.push(text.finish(), last=True).content if finish else ""
                 yield TextChunk(text=piece + rest, tokens=1, finish=finish)
     if not finish:
@@ -125,7 +129,7 @@ def routes() -> list[Route]:
     pairs: dict[str, dict[str, m.CastBallot]] = {}
     """Each person's newest ballots by receipt, complete except for key and pick."""
     drawing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-    """Lets each person generate one pair at a time. Each answer has a salt of its own, so a replica gives it a share of its own."""
+    """Lets each person generate one pair at a time. Replicas share their slots by cache salt, and each answer has its own."""
 
     def caller_of(request: Request) -> Caller:
         caller: Caller = request.state.caller or Caller(person=OWNER, key="")

@@ -133,7 +133,8 @@ async def read_chat(
 async def _read_prompt(
     gateway: Gateway, fields: Fields, model: TextModel, name: str
 ) -> tuple[TextModel, Prompt, dict[str, Any]]:
-    """Returns the model that may be asked, the prompt with passages and without old turns as requested, and what the response says of that."""
+    """Adds passages to a conversation and leaves out old turns, as far as the request asks for either. Returns the model to use, the
+    prompt, and the response's JSON members that report these changes."""
     limits, truncates = gateway.limits, fields.get("truncation") == "auto"
     chat, about = await read_chat_input(fields, model, limits, name, any_length=truncates), dict[str, Any]()
     searches, sources = fields.flag("search_documents"), []

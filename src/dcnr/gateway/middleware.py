@@ -26,8 +26,10 @@ from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
 
 _DOCUMENT_UPLOAD = "/api/v1/documents/upload"
-_UPLOADS_OPEN, _UPLOAD_S = 4, 300.0
-"""Number of documents that are in memory at once, and the time in which one must arrive: 25 MiB at 0.7 Mbit/s."""
+_UPLOADS_OPEN = 4
+"""Number of uploaded documents that are in memory at once."""
+_UPLOAD_S = 300.0
+"""Time in which an uploaded document must arrive: 25 MiB at 0.7 Mbit/s."""
 _FORWARDING = (
     "forwarded",
     "x-forwarded",
@@ -56,7 +58,7 @@ class Access:
     keys: tuple[str, ...] = ()
     """API keys, of which a request needs one; () = only a forwarded request does."""
     later_keys: Callable[[], Awaitable[tuple[str, ...]]] | None = None
-    """Returns ``keys``, where they depend on the network. Raises :class:`DCNRError` while they are not known."""
+    """Returns the API keys of a gateway whose community decides whether it needs any. Raises :class:`DCNRError` while they are not known."""
     hosts: frozenset[str] | None = None
     """Allowed host names beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
     origins: frozenset[str] = frozenset()
@@ -171,7 +173,8 @@ class RequestGuard:
             request_timeout_s=_UPLOAD_S,
         )
         self._open: Counter[tuple[bool, bool]] = Counter()
-        """Number of open HTTP requests, by whether they are authorized, and uploads. Each kind has its own limit, so visitors cannot crowd out members."""
+        """Number of open HTTP requests, by whether they are authorized and whether they are uploads. Each kind has its own limit, so
+        visitors cannot crowd out members."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:

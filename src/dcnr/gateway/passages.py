@@ -22,11 +22,14 @@ PASSAGES_MOST = 3
 SOURCES_TEMPERATURE = 0.3
 """Highest default temperature of an answer with passages. At 1, which many models have, small ones stray from them."""
 _RESERVED_TOKENS = 1200
-"""Room for three passages that a truncated conversation leaves, if that is at most a third of the context."""
+"""Tokens that a truncated conversation leaves free for passages: enough for :data:`PASSAGES_MOST` of them."""
+_RESERVED_DIVISOR = 3
+"""In a short context, only the context length divided by this is left free for passages."""
 
 
 def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
-    """The model on those PNodes that may read documents. Call it with the result of a search, which learns what the charter says."""
+    """Returns the model, restricted to trusted PNodes if the charter keeps documents on those. Call it after the search for ``sources``,
+    which refreshes the library's copy of that rule."""
     return model.on_trusted_pnodes() if library.trusted_only and (sources or library.count) else model
 
 
@@ -34,15 +37,17 @@ async def reserved_tokens(model: TextModel, sources: Sequence[Source]) -> int:
     """The room that a truncated conversation leaves for passages. Unless the best one is unusually long, it does not depend on them, so the
     conversation's beginning stays the same."""
     best = await model.tokenizer.tokenize(with_passages("", _passages(sources[:1])), begins=False)
-    return max(min(model.context // 3, _RESERVED_TOKENS), len(best))
+    return max(min(model.context // _RESERVED_DIVISOR, _RESERVED_TOKENS), len(best))
 
 
 async def prompt_with_sources(
     model: TextModel, chat: ChatInput, sources: Sequence[Source], room: int
 ) -> tuple[Prompt, Sequence[Source]]:
-    """Returns the prompt with as many of the first sources as fit into ``room`` tokens, and those sources. The first one may also take
-    half of what that leaves for the answer."""
-    for at in [at for at, message in enumerate(chat.messages) if message["role"] == "user"][-1:]:
+    """Returns the prompt with as many of the first sources as fit into ``room`` tokens, and those sources. A single source may
+    exceed ``room`` by half of the context that remains for the answer."""
+    questions = [at for at, message in enumerate(chat.messages) if message["role"] == "user"]
+    if questions:
+        at = questions[-1]
         messages, question = list(chat.messages), chat.messages[at]
         for count in range(len(sources), 0, -1):
             messages[at] = message_with_passages(question, _passages(sources[:count]))

@@ -146,7 +146,8 @@ class _ItemWriter(ResponseWriter):
         yield self._event("response.output_item.added", output_index=len(self._items) - 1, item=item)
 
     def _close(self, status: str) -> Iterator[bytes]:
-        for item in self._items[-1:]:
+        if self._items:
+            item = self._items[-1]
             for part in item.get("content", ()):
                 done = {name: part[name] for name in ("text", "logprobs") if name in part}
                 yield self._item_event(f"{part['type']}.done", content_index=0, **done)

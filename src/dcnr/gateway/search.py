@@ -8,13 +8,14 @@ from starlette.requests import Request
 
 from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of, route
-from dcnr.gateway.passages import numbered
+from dcnr.gateway.passages import PASSAGES_MOST, numbered
 
+_RESULTS_MOST = 20
 _IDS_MOST = 200
 
 
 async def _search(request: Request, fields: Fields) -> dict[str, Any]:
-    library, limit = people_of(request).library, fields.integer("limit", 3, 1, 20)
+    library, limit = people_of(request).library, fields.integer("limit", PASSAGES_MOST, 1, _RESULTS_MOST)
     messages = [{"role": one.text("role"), "content": one.text("content")} for one in fields.objects("messages")]
     asked = messages or fields.text("query")
     if not asked:

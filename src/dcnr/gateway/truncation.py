@@ -19,12 +19,15 @@ from dcnr.gateway.errors import MESSAGE_TOO_LONG
 from dcnr.gateway.ports import TextModel
 
 _BLOCK_CHARACTERS = 16
-"""Characters of a block, per token of the context. A step begins with each block, so only the last two blocks are tokenized."""
+"""A conversation's text is divided into blocks of this many characters per token of the context. Each block begins a new step of turns,
+so only the last two blocks need to be tokenized."""
+_ANSWER_DIVISOR = 4
+"""At most the context length divided by this is kept free for the answer."""
 
 
 def prompt_room(model: TextModel, max_tokens: int) -> int:
     """The most tokens of a prompt that leaves room for an answer: ``max_tokens``, or a quarter of the context if that is less."""
-    return model.context - min(max_tokens, model.context // 4)
+    return model.context - min(max_tokens, model.context // _ANSWER_DIVISOR)
 
 
 async def truncated(
@@ -34,7 +37,7 @@ async def truncated(
 
     Raises :class:`UsageError` if that turn does not fit into the context.
     """
-    head = [message for message in messages[:1] if message["role"] == "system"]
+    head = [messages[0]] if messages and messages[0]["role"] == "system" else []
     starts = [len(head), *(at for at in range(len(head) + 1, len(messages)) if messages[at]["role"] == "user")]
     turns = [_text(messages[start:end]) for start, end in pairwise([*starts, len(messages)])]
     fixed = _text(head) + str(variables.get("tools", ""))
@@ -51,7 +54,7 @@ async def truncated(
 
 
 def _text(messages: Sequence[Mapping[str, Any]]) -> str:
-    """About what a chat template writes for messages. It lacks their reasoning, which most templates drop."""
+    """Approximates the text that a chat template writes for messages. It lacks their reasoning, which most templates drop."""
     calls = (str(call["function"]) for one in messages for call in one.get("tool_calls", ()))
     return "".join([*(f"{one['role']}\n{one['content']}\n" for one in messages), *calls])
 
@@ -68,7 +71,8 @@ def _beginnings(model: TextModel, fixed: str, turns: Sequence[str], room: int) -
     room, rest, step, beginnings = room - fixed_tokens, sum(sizes), 0, []
     for number, size in enumerate(sizes[:-1], oldest):
         if number == oldest or blocks[number] != blocks[number - 1] or step + size > room // 2:
-            beginnings += [number] if rest <= room else []
+            if rest <= room:
+                beginnings.append(number)
             step = 0
         step, rest = step + size, rest - size
     return [*beginnings, last]

@@ -125,7 +125,7 @@ class ChoiceWriter(ResponseWriter):
         super().__init__(generation)
         self._format, self._begun = choice_format, set[int]()
         self._once = generation.about_prompt
-        """Members that only the first object has."""
+        """JSON members about the prompt, such as its sources, which a stream only has in its first chunk."""
         self._head = {
             "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
             "created": int(time.time()),

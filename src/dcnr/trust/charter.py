@@ -174,7 +174,7 @@ class MissingSignatures:
 
     def __str__(self) -> str:
         of = self.keys[0] if len(self.keys) == 1 else f"any of {', '.join(self.keys)}"
-        return f"{self.count} more signature{'s' * (self.count > 1)} of {of}"
+        return f"{self.count} more signature{'s' if self.count > 1 else ''} of {of}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

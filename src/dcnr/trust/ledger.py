@@ -216,7 +216,7 @@ class Ledger:
         self.obstacles: dict[SessionId, dict[str, int]] = {}
         """Number of steps that could not be audited, by session and reason."""
         self.coverage: dict[SessionId, Coverage] = {}
-        """The settled steps of each of ``sessions``."""
+        """The settled steps of each session that the ledger has tallies of."""
         self._settled: dict[_SettledKey, _Settled] = {}
         self._suspected: dict[PeerId, int] = {}
         """Number of audits that each suspected PNode must still pass to be cleared."""

@@ -123,7 +123,7 @@ class RecomputationVerdict:
 
     def hashes(self) -> tuple[str, str]:
         """Formats the hashes of the trained and the recomputed states. They name the steps, because other ranges have other hashes."""
-        steps = f"step{'s' * (len(self.commits) > 1)} {', '.join(map(str, self.commits))}"
+        steps = f"step{'s' if len(self.commits) > 1 else ''} {', '.join(map(str, self.commits))}"
         return (
             f"sha256 of all states after {steps}, as trained  {self.sha256_network}",
             f"sha256 of all states after {steps}, recomputed  {self.sha256_recomputed}",

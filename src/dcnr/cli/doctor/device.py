@@ -20,11 +20,12 @@ def device_report(device: str) -> dict[str, Any]:
         raise UsageError("--device cpu names no GPU: `dcnr doctor --compute` tests the CPU")
     require_torch("a GPU")
     result = gpu.examine(device, 0)
+    card = find_card(result.name)
     return {
         "passed": not result.failure,
         **asdict(result),
         "advice": advice(result),
-        "nvidia_driver_finds": card.name if (card := find_card(result.name)) else "",
+        "nvidia_driver_finds": card.name if card else "",
         "versions": {name: version(name) for name in ("dcnr", "torch", "numpy")}
         | {"python": platform.python_version()},
         "system": f"{platform.system()} {platform.release()}",

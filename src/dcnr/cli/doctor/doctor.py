@@ -140,7 +140,8 @@ def check_system(home: Path | None) -> Iterator[Check]:
     """Reports the guarantees that the system cannot give, and those that the home's folder, which need not exist yet, would lack."""
     folder = (home or state_folder()).resolve()
     problems = files.limitations(next(each for each in (folder, *folder.parents) if each.exists()))
-    if (synchronized := os.environ.get("ONEDRIVE")) and folder.is_relative_to(Path(synchronized).resolve()):
+    synchronized = os.environ.get("ONEDRIVE")
+    if synchronized and folder.is_relative_to(Path(synchronized).resolve()):
         problems.append(f"{folder} is inside OneDrive, which uploads the keys and holds files open")
     yield from (Check(name="home", found=found, fix="give another folder with --home") for found in problems)
     yield from (Check(name="limitation", found=found) for found in machine.limitations())
@@ -230,7 +231,8 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
         passed = f"has passed its self-test, with {size(report.memory_bytes)}"
         state = f"is not used, and the CPU computes: {report.failure}" if report.failure else passed
         yield Check(name="gpu", found=printable(f"{report.name or report.device} {state}"), fix=advice(report))
-    if not reports and (card := find_card()):
+    card = None if reports else find_card()
+    if card:
         if check_torch().fix or not gpu.may_have_gpu("auto"):
             lack = "built without CUDA" if has_torch() else "not installed"
             found = f"{card.name}, which sessions with --exact mixed could use, but torch is {lack}"
@@ -399,7 +401,12 @@ def doctor(
         if json:
             print_json({"check": check.name, "ok": not check.fix, "found": check.found, "mend": check.fix})
             continue
-        result = "error" if check.fatal else "warning" if check.fix else "note" if check.name == "limitation" else "ok"
+        if check.fatal:
+            result = "error"
+        elif check.fix:
+            result = "warning"
+        else:
+            result = "note" if check.name == "limitation" else "ok"
         say(f"{result:<7} {check.name:<18} {check.found}")
         if check.fix:
             say(f"{'':<26} To fix this: {check.fix}")

@@ -16,7 +16,8 @@ _BUILDS = {
 }
 """The compute capabilities, times ten, for which the builds of torch 2.13 and 2.14 have kernels. The preferred build is first."""
 _DRIVERS = {"cu130": 580, "cu126": 525}
-"""The oldest driver for each build."""
+"""The oldest major version of NVIDIA's driver that each CUDA build of torch supports."""
+_QUERY_S = 10
 _INDEXES = "https://download.pytorch.org/whl/"
 
 
@@ -36,7 +37,9 @@ def find_card(name: str = "") -> Card | None:
     for fields in ("name,compute_cap,driver_version", "name"):  # Old drivers refuse the first query.
         with suppress(OSError, subprocess.SubprocessError):
             command = ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader"]
-            lines = subprocess.run(command, capture_output=True, encoding="latin-1", timeout=10, check=True).stdout
+            lines = subprocess.run(
+                command, capture_output=True, encoding="latin-1", timeout=_QUERY_S, check=True
+            ).stdout
             cards = [_card(line.strip()) for line in lines.splitlines() if line.strip()]
             return min(cards, key=lambda card: card.name != name, default=None)
     return None
@@ -57,8 +60,8 @@ def build_advice(card: Card | None) -> str:
     if not builds:
         return f"no known build of torch supports its {about}: --device cpu leaves this GPU alone"
     build = next((build for build in builds if card.driver >= _DRIVERS[build]), builds[0])
-    update = f"update the driver from {card.driver} to {_DRIVERS[build]} or newer, and " * (
-        card.driver < _DRIVERS[build]
-    )
+    update = ""
+    if card.driver < _DRIVERS[build]:
+        update = f"update the driver from {card.driver} to {_DRIVERS[build]} or newer, and "
     command = pip_command("--force-reinstall", TORCH, "--index-url", _INDEXES + build)
     return f"{update}install the CUDA build of torch for its {about} (3 GB): {command}"

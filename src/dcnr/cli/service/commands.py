@@ -142,7 +142,8 @@ def run(context: typer.Context, file: Path) -> None:
     """Run the command that a service's file defines in this process, so that its arguments appear in no process list."""
     from dcnr.cli.service.definition import load
 
-    if (service := load(file)).is_pnode:
+    service = load(file)
+    if service.is_pnode:
         processes.allow_replacing()
     # The definition has the values that variables had at the installation.
     for name in [name for name in os.environ if name.startswith(f"{layers.PREFIX}_")]:

@@ -33,7 +33,7 @@ _VARIABLES = (
 )
 """Prefixes, in any case, of the environment variables that a service inherits from the shell that installs it."""
 _PATH_VARIABLES = ("_FILE", "_DIR", "_PATH", "_BUNDLE")
-"""Suffixes of those variables that name files or folders. ``SSL_CERT_DIR`` may name several."""
+"""Suffixes of the inherited environment variables that name files or folders. ``SSL_CERT_DIR`` may name several."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,7 +74,7 @@ class Service:
 
     @property
     def inherited_paths(self) -> list[str]:
-        """The files and folders that its variables name."""
+        """The files and folders that the service's environment variables name."""
         paths = (path for name, value in self.environment.items() for path in _paths(name, value))
         return list(filter(os.path.isabs, paths))
 

@@ -56,7 +56,15 @@ class Detached:
 
     def log_command(self, service: Service, lines: int, follow: bool) -> list[str]:
         file = str(service.file.with_name(LOG))
-        return [sys.executable, "-P", "-m", "dcnr.cli.service.tail", file, str(lines), *["--follow"] * follow]
+        return [
+            sys.executable,
+            "-P",
+            "-m",
+            "dcnr.cli.service.tail",
+            file,
+            str(lines),
+            *(["--follow"] if follow else []),
+        ]
 
     def persist(self) -> str:
         return "No service manager is used, so it does not start by itself after a reboot: `dcnr service restart` starts it."

@@ -54,7 +54,15 @@ class Systemd:
 
     def log_command(self, service: Service, lines: int, follow: bool) -> list[str]:
         unit = f"--{'unit' if self.system else 'user-unit'}={_unit(service)}"
-        return [*self._sudo, "journalctl", unit, "--quiet", "--no-pager", f"--lines={lines}", *["--follow"] * follow]
+        return [
+            *self._sudo,
+            "journalctl",
+            unit,
+            "--quiet",
+            "--no-pager",
+            f"--lines={lines}",
+            *(["--follow"] if follow else []),
+        ]
 
     def persist(self) -> str:
         if not self.system:

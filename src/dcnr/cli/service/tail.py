@@ -10,6 +10,8 @@ from pathlib import Path
 
 from dcnr.platform.durable import read_file
 
+_POLL_S = 0.5
+
 
 def tail(file: Path, lines: int) -> Iterator[bytes]:
     """Yields the last ``lines`` of a file, and then each time what has been appended since, also across a rotation."""
@@ -35,4 +37,4 @@ if __name__ == "__main__":
             output.flush()
             if "--follow" not in sys.argv:
                 break
-            threading.Event().wait(timeout=0.5)
+            threading.Event().wait(timeout=_POLL_S)

@@ -13,6 +13,8 @@ from dcnr.cli.service.detached import Detached
 from dcnr.cli.service.manager import call
 from dcnr.cli.show.output import warn
 
+_NORMAL, _BELOW_NORMAL = 4, 7
+"""Priorities of the Task Scheduler, which also apply to I/O and memory."""
 # Without administrator rights, the trigger must name the user, and the task can only run in that user's session. By default, a task ends
 # after 72 hours and on battery. The watchdog's lock prevents a second instance; the Task Scheduler would count one that is just exiting.
 _TASK = """\
@@ -43,7 +45,7 @@ class TaskScheduler(Detached):
         task = _TASK.format(
             command=service.command,
             user=escape(_user()),
-            priority=7 if service.is_pnode else 4,  # Below normal, also for I/O and memory, or normal.
+            priority=_BELOW_NORMAL if service.is_pnode else _NORMAL,
             program=escape(str(program.with_stem(f"{program.stem}w"))),  # dcnrw and pythonw open no console.
             arguments=escape(subprocess.list2cmdline(arguments)),
         )

@@ -141,7 +141,7 @@ class _StreamedResponse:
     @property
     def summary(self) -> str:
         """Status line with the response's length and decode speed, which excludes the time to first token."""
-        text = f"{self._tokens} token{'s' * (self._tokens != 1)}"
+        text = f"{self._tokens} token{'s' if self._tokens != 1 else ''}"
         if self._reasoning_tokens:
             text += f" ({self._reasoning_tokens} of reasoning)"
         if self._last_s > self._first_s:

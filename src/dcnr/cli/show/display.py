@@ -21,6 +21,9 @@ from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
 if TYPE_CHECKING:
     from dcnr.client.blocking import Run
 
+_STEP_LINES = 20
+"""Approximate number of a session's steps that are printed where there is no progress bar."""
+
 
 class EventLines:
     """Formats a session's events as lines for people, with the names of PNodes in place of their ids."""
@@ -52,8 +55,8 @@ def _print_event(event: SessionEvent) -> None:
 
 @contextmanager
 def _plain_view(meter: Meter, lines: EventLines) -> Iterator[Callable[[SessionEvent], None]]:
-    """Yields a function that prints events as plain lines, about twenty for the steps of a session."""
-    every = max(1, meter.steps // 20)
+    """Yields a function that prints events as plain lines."""
+    every = max(1, meter.steps // _STEP_LINES)
 
     def show(event: SessionEvent) -> None:
         meter.take(event)
@@ -76,7 +79,8 @@ def _bar_view(meter: Meter, lines: EventLines) -> Iterator[Callable[[SessionEven
 
     def show(event: SessionEvent) -> None:
         meter.take(event)
-        left = "" if (left_s := meter.remaining_s) is None else f"{duration(left_s)} left"
+        left_s = meter.remaining_s
+        left = "" if left_s is None else f"{duration(left_s)} left"
         progress.update(task, completed=meter.step, description=meter.figures() or "starting", left=left)
         for line in lines.of(event):
             progress.console.print(line, markup=False)
@@ -145,4 +149,4 @@ def _warn_of_doubts(run: Run) -> None:
     with suppress(Unreachable):  # The session has ended, whether or not the orchestrator still answers.
         for each in run.info().unaudited:
             if each.obstacle in (UNTRUSTED, GONE):
-                warn(f"{each.steps:,} step{'s' * (each.steps != 1)} may be wrong: {OBSTACLES[each.obstacle]}")
+                warn(f"{each.steps:,} step{'s' if each.steps != 1 else ''} may be wrong: {OBSTACLES[each.obstacle]}")

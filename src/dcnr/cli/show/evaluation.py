@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
     from dcnr.client.evaluation.results import EvalResult
 
+_VERSION_CHARACTERS = 8
+"""Room in the name of a release for a suffix such as ``-v2``."""
 SAMPLES = 3
 SUMMARY_TOKENS = 2048
 """Approximate number of held-out tokens with which base and result are compared after training: seconds for a small model."""
@@ -75,7 +77,7 @@ def print_samples(results: Mapping[str, EvalResult]) -> None:
     for label, result in results.items():
         for number, sample in enumerate(result.samples):
             question = without_passages(sample.question).strip()
-            asked = "... " * (len(question) > SHOWN_CHARACTERS) + question[-SHOWN_CHARACTERS:]
+            asked = f"... {question[-SHOWN_CHARACTERS:]}" if len(question) > SHOWN_CHARACTERS else question
             fields = {"prompt:": asked, "expected:": _short(sample.expected)}
             block = blocks.setdefault(number if in_step else (question, sample.expected), fields)
             block[f"{label}:"] = _short(sample.answer, sample.complete)
@@ -108,7 +110,9 @@ def compare_with_current(net: Client, run: Run, json: bool) -> None:
 def free_release_name(net: Client, session: str) -> str:
     """Returns the first of the names SESSION-v1, SESSION-v2 and so on that no release has."""
     taken = {known.release.name for known in net.releases()}
-    return next(free for number in count(1) if (free := f"{session[: NAME_CHARACTERS - 8]}-v{number}") not in taken)
+    stem = session[: NAME_CHARACTERS - _VERSION_CHARACTERS]
+    names = (f"{stem}-v{number}" for number in count(1))
+    return next(name for name in names if name not in taken)
 
 
 def show_learned(net: Client, run: Run, network: str | None) -> None:
@@ -119,7 +123,8 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         record = Record.from_bytes(info.record)
         if info.state != "finished" or not record.tokenizer or not (base := release_in(record.init)):
             return
-        release = free_release_name(net, name := info.name or run.id[:12])
+        name = info.name or run.id[:12]
+        release = free_release_name(net, name)
         unique = sum(other.name == info.name for other in net.sessions()) == 1
     except (DCNRError, KeyboardInterrupt):
         return

@@ -36,7 +36,7 @@ def print_pipeline(
             "model": f"{run.definition.name}, {run.id[:12]}",
             "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[key])} {unit}/s",
             "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
-            "window": f"{window} microbatch{'es' * (window > 1)} in flight",
+            "window": f"{window} microbatch{'es' if window > 1 else ''} in flight",
             "data-parallel": NOT_WITH_TWINS if plan.problem.twins else _advice(data_parallel, prediction, recipe),
             **remarks,
             **({"caution": CAUTION} if prediction["underestimated"] else {}),
@@ -72,7 +72,7 @@ def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any]
         return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
     count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
     gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
-    speed = f"{gain:.2f} times as fast on {best} PNode{'s' * (best > 1)} with --parallel data"
+    speed = f"{gain:.2f} times as fast on {best} PNode{'s' if best > 1 else ''} with --parallel data"
     if not count:
         return f"{speed}; never clearly faster than a pipeline without bubbles"
     if count > recipe.microbatches:
@@ -100,29 +100,36 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
     pnodes, store, home = found["pnodes"], found["store_bytes"], found["home_bytes"]
     working = sum(one["microbatches"] > 0 for one in pnodes)
     strategy = "data-parallel" if found["data_parallel"] else "pipeline-parallel"
-    examples = f"{data.size.train:,} examples" + f" of {data.size.mean_tokens:,.0f} tokens" * bool(
-        data.size.mean_tokens
-    )
+    examples = f"{data.size.train:,} examples"
+    if data.size.mean_tokens:
+        examples += f" of {data.size.mean_tokens:,.0f} tokens"
     if data.size.chat:
         examples += f" on average, the longest has {recipe.context:,}"
+    if data.manifest is None:
+        examples += " (assumed: --data measures yours)"
     parts = {"for the weights to reach the PNodes": found["base_s"], "for evaluations": found["evaluation_s"]}
     step_s, count = found["step_s"], recipe.microbatches
-    machines = f"at most {count} machine{'s' * (count > 1)}"
+    machines = f"at most {count} machine{'s' if count > 1 else ''}"
     if recipe.int8_base:
         occupied = f"{machines}: a microbatch has all threads of one"
     else:
-        occupied = f"{count} core{'s' * (count > 1)}, so {machines}: a microbatch has one thread"
+        occupied = f"{count} core{'s' if count > 1 else ''}, so {machines}: a microbatch has one thread"
+    model = f"{found['model']}, {number(found['parameters'])} parameters"
+    if found["active_parameters"] < found["parameters"]:
+        model += f" ({number(found['active_parameters'])} active)"
+    step = f"{_step_time(step_s)} predicted"
+    if data.size.mean_tokens:
+        step += f", {number(found['tokens_per_s'])} tokens/s"
+    if sent := found["bytes_per_pnode_and_step"]:
+        step += f"; each PNode sends {size(sent)}"
     fields = {
-        "model": f"{found['model']}, {number(found['parameters'])} parameters"
-        + f" ({number(found['active_parameters'])} active)" * (found["active_parameters"] < found["parameters"]),
+        "model": model,
         "LoRA": recipe.lora and f"{recipe.lora}: {number(found['trained_parameters'])} trained parameters",
-        "data": examples + " (assumed: --data measures yours)" * (data.manifest is None),
-        "steps": f"{recipe.steps:,} of {recipe.batch_size} examples in {count} microbatch{'es' * (count > 1)}",
-        "training": f"{strategy} on {working} PNode{'s' * (working > 1)}"
+        "data": examples,
+        "steps": f"{recipe.steps:,} of {recipe.batch_size} examples in {count} microbatch{'es' if count > 1 else ''}",
+        "training": f"{strategy} on {working} PNode{'s' if working > 1 else ''}"
         + (f"; {found['why'].partition('; ')[2]}" if recipe.gradient_bits and not found["data_parallel"] else ""),
-        "step": f"{_step_time(step_s)} predicted"
-        + f", {number(found['tokens_per_s'])} tokens/s" * bool(data.size.mean_tokens)
-        + (f"; each PNode sends {size(sent)}" if (sent := found["bytes_per_pnode_and_step"]) else ""),
+        "step": step,
         "time": f"{duration(found['total_s'])} in all"
         + "".join(f"; {duration(seconds)} {what}" for what, seconds in parts.items() if seconds >= 1),
         "memory": f"up to {size(max(one['memory_bytes'] for one in pnodes))} on a PNode",
@@ -145,8 +152,12 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
             (
                 names.of(PeerId(one["pnode"][:16])),
                 f"{one['threads']}"
-                + f" of {one['threads_offered']}, for lack of memory" * (one["threads"] < one["threads_offered"])
-                + " and its GPU" * one["gpu"],
+                + (
+                    f" of {one['threads_offered']}, for lack of memory"
+                    if one["threads"] < one["threads_offered"]
+                    else ""
+                )
+                + (" and its GPU" if one["gpu"] else ""),
                 one["microbatches"],
                 size(one["memory_bytes"]),
                 size(one["free_bytes"]),
@@ -157,7 +168,9 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
 
 
 def _step_time(seconds: float) -> str:
-    return f"{seconds * 1e3:.1f} ms" if seconds < 1 else f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
+    if seconds < 1:
+        return f"{seconds * 1e3:.1f} ms"
+    return f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
 
 
 def _parts(sizes: dict[str, int]) -> str:

@@ -66,7 +66,7 @@ def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> d
     from dcnr.trust.verdict import OBSTACLES
 
     reasons = [
-        f"{steps:,} step{'s' * (steps != 1)}: {OBSTACLES.get(name, name)}"
+        f"{steps:,} step{'s' if steps != 1 else ''}: {OBSTACLES.get(name, name)}"
         for name, steps in audits["unaudited"].items()
     ]
     not_possible = {"could not be audited": "; ".join(reasons)} if reasons else {}
@@ -80,7 +80,7 @@ def audits_in_words(audits: dict[str, Any], nodes: Sequence[NodeInfo] = ()) -> d
         words = {"audits": f"{counts}; the session has {steps:,} steps"}
     else:
         share = audits["audited_steps"] / audits["steps"] * settled / steps
-        words = {"audits": f"{_percent(share)} of the work of {steps:,} step{'s' * (steps != 1)} ({counts})"}
+        words = {"audits": f"{_percent(share)} of the work of {steps:,} step{'s' if steps != 1 else ''} ({counts})"}
         if settled < steps:
             words["not settled"] = (
                 f"{steps - settled:,} of {steps:,} steps, whose audits are not over, were cancelled, or were not recorded before an orchestrator ended"

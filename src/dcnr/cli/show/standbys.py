@@ -17,7 +17,7 @@ A standby keeps the model answering while this machine is off. On another member
 _ADVISED = "founder-advised"
 """The file in a home that records that its user has been given :data:`FOUNDER_ADVICE`."""
 _SILENT_S = 15.0
-"""Time without a report, several times their interval, after which a standby is shown as silent."""
+"""Time without a report after which a standby is shown as silent. It spans several reporting intervals."""
 
 
 def advise_founder(home: Path) -> None:
@@ -33,7 +33,7 @@ def described(state: StandbyState) -> str:
     if state.silent_s < 0:
         return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
     parts = (
-        f"silent for {duration(state.silent_s)}" * (state.silent_s > _SILENT_S),
+        f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else "",
         "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind",
         "no copy to serve from" if state.age_s < 0 else f"serving copy {duration(max(state.age_s, 1))} old",
         f"{state.waiting} queued",
