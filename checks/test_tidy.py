@@ -12,6 +12,7 @@ SCRIPT_COLUMNS = 120
 BROAD = {
     "dcnr.runtime.worker": 2,
     "dcnr.runtime.driver": 1,
+    "dcnr.llm.async_engine": 1,
     "dcnr.data.documents.extraction": 1,
     "dcnr.data.text.tokenizer": 1,
     "dcnr.data.text.workers": 1,
@@ -25,6 +26,7 @@ PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute", "
 READS_ENVIRONMENT = {
     "dcnr.runtime.supervisor": "it hands its own environment on to its children",
     "dcnr.data.remote.opening": "the variables of S3 are those of all its clients",
+    "dcnr.llm.cache": "variables say where a user's caches are",
     "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
 }
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")

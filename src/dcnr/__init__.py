@@ -15,6 +15,12 @@ if TYPE_CHECKING:
     from dcnr import errors as errors
     from dcnr import oracle as oracle
     from dcnr.errors import DCNRError as DCNRError
+    from dcnr.llm.llm import LLM as LLM
+    from dcnr.llm.outputs import CompletionOutput as CompletionOutput
+    from dcnr.llm.outputs import RequestOutput as RequestOutput
+    from dcnr.llm.params import LoRARequest as LoRARequest
+    from dcnr.llm.params import SamplingParams as SamplingParams
+    from dcnr.llm.params import StructuredOutputsParams as StructuredOutputsParams
     from dcnr.model import templates as templates
     from dcnr.model.builder import Graph as Graph
     from dcnr.model.lora import LoRA as LoRA
@@ -57,6 +63,12 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "load": ("dcnr.roles.client", "load"),
     "pretrained": ("dcnr.roles.pretrained", "pretrained"),
     "save_pretrained": ("dcnr.roles.pretrained", "save_pretrained"),
+    "LLM": ("dcnr.llm.llm", "LLM"),
+    "SamplingParams": ("dcnr.llm.params", "SamplingParams"),
+    "StructuredOutputsParams": ("dcnr.llm.params", "StructuredOutputsParams"),
+    "LoRARequest": ("dcnr.llm.params", "LoRARequest"),
+    "RequestOutput": ("dcnr.llm.outputs", "RequestOutput"),
+    "CompletionOutput": ("dcnr.llm.outputs", "CompletionOutput"),
     "Graph": ("dcnr.model.builder", "Graph"),
     "LoRA": ("dcnr.model.lora", "LoRA"),
     "templates": ("dcnr.model.templates", None),

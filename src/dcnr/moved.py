@@ -17,6 +17,7 @@ MOVED = {
     "dcnr.adapters.torch": "dcnr.compute",
     "dcnr.cli.processes.evidence_child": "dcnr.verification.evidence_child",
     "dcnr.cli.processes.verify_child": "dcnr.verification.session_child",
+    "dcnr.client.background": "dcnr.platform.background",
     "dcnr.client.defaults": "dcnr.training.defaults",
     "dcnr.compute.data_parallel": "dcnr.workers.data_parallel",
     "dcnr.compute.data_parallel.whole_model": "dcnr.compute.whole_model",

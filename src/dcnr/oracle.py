@@ -108,6 +108,8 @@ class Trainer:
             require_torch(FLOAT_TRAINING)
         self.recipe = recipe
         self.steps_done = 0
+        self.spare_bytes = 0
+        """Memory in which an int8 base may keep activations for the backward pass, instead of computing them again. It changes no bit."""
         self._rows: RowSource = self._array_rows(data) if isinstance(data, Mapping) else data
         if self._rows.total < recipe.batch_size:
             raise InvalidData(f"found {self._rows.total} rows, expected at least a batch of {recipe.batch_size}")
@@ -264,7 +266,9 @@ class Trainer:
         self, columns: Mapping[str, Tensor], valid: tuple[int, ...], *, step: int, first_row: int, training: bool
     ) -> ForwardPass:
         parameters = {vnode: state.reader(training=training) for vnode, state in self._states.items()}
-        return self._whole.forward(parameters, columns, valid, step=step, first_row=first_row, training=training)
+        return self._whole.forward(
+            parameters, columns, valid, step=step, first_row=first_row, training=training, spare_bytes=self.spare_bytes
+        )
 
     def _backward(self, passed: ForwardPass, *, step: int, microbatch: int) -> None:
         weights = {vnode: state.gradients(step) for vnode, state in self._states.items()}

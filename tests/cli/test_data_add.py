@@ -35,7 +35,7 @@ main()
 READING = """
 import atexit, signal, sys, threading
 from pathlib import Path
-import dcnr.client.background
+import dcnr.platform.background
 from dcnr.data.text import prepare
 from dcnr.cli.main import main
 

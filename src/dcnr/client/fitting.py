@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dcnr.client import chat_examples, numbering
-from dcnr.client.background import in_background
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.train_options import TrainOptions
@@ -22,6 +21,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
 from dcnr.model.positions import declared_length
+from dcnr.platform.background import in_background
 from dcnr.session.numbering import Learned
 from dcnr.training.columns import Choice, applied, made_of_several
 from dcnr.training.dataset import Column, Manifest, listed

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import secrets
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
@@ -18,14 +17,14 @@ from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.completions.outputs import TokenChunk
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
-from dcnr.inference.validation import fitting_tokens, only_scores, too_long
+from dcnr.inference.requests import new_request
+from dcnr.inference.validation import only_scores, too_long
 from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, NOT_SERVING
 from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
-_SEEDS = 2**31
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 
@@ -146,23 +145,18 @@ class Answers:
         """
         with self._replicas.used():
             model = await self._replicas.model()
-            allowed = fitting_tokens(prompt, max_tokens, model.context + only_scores(max_tokens, prompt_logprobs))
-            max_tokens, min_tokens = allowed, min_tokens if min_tokens > max_tokens else min(min_tokens, allowed)
-            sampling = sampling or m.Sampling()
-            if not sampling.top_p:  # A top_p of 0 keeps one token. Older PNodes refuse 0.
-                sampling = replace(sampling, temperature=0.0, top_p=1.0)
-            request = m.Ask(
-                serving="",
-                token="",
-                prompt=tuple(prompt),
+            request = new_request(
+                prompt,
+                model.context,
                 max_tokens=max_tokens,
-                sampling=replace(sampling, seed=secrets.randbelow(_SEEDS) if seed is None else seed),
-                stop=tuple(stop),
+                sampling=sampling or m.Sampling(),
+                seed=seed,
+                stop=stop,
                 logprobs=logprobs,
                 prompt_logprobs=prompt_logprobs,
-                min_tokens=min_tokens if stop else 0,
+                min_tokens=min_tokens,
                 cache_salt=cache_salt,
-                constraint=constraint and replace(constraint, tokenizer=model.tokenizer, feature=CONSTRAINTS),
+                constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
             )
             completion = _Completion(request=request, tokenizer=model.tokenizer, trusted_only=trusted_only)
             while not completion.finish:

@@ -17,6 +17,10 @@ from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.inference.validation import fitting_tokens
 from dcnr.inference_types import RANGES, Constraint, Sampling
 
+TEXT_MAX_TOKENS = 16
+"""OpenAI's default for ``max_tokens`` if the prompt is no conversation."""
+
+
 _SEED_MOST = 2**63 - 1
 _ENDING_FIELDS = (
     "stop",

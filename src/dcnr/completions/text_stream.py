@@ -64,6 +64,7 @@ class TextChunk:
     """The finish reason, ``stop`` or ``length``; '' = more follows."""
     tokens: int = 0
     """Number of new tokens, including those whose text is held back."""
+    token_ids: tuple[int, ...] = ()
     reasoning_tokens: int = 0
     cached: int = 0
     fingerprint: str = ""
@@ -80,6 +81,7 @@ class TextChunk:
             self.counted(other),
             text=self.text + other.text,
             reasoning=self.reasoning + other.reasoning,
+            token_ids=self.token_ids + other.token_ids,
             calls=self.calls + other.calls,
             scored=self.scored + other.scored,
             prompt_logprobs=self.prompt_logprobs + other.prompt_logprobs,
@@ -195,6 +197,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 prompt_logprobs=chunk.prompt_logprobs,
                 finish=STOP if text.stopped else chunk.finish,
                 tokens=count,
+                token_ids=chunk.tokens[:count],
                 reasoning_tokens=reasoning_tokens,
                 cached=chunk.cached,
                 fingerprint=chunk.fingerprint,

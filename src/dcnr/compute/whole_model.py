@@ -87,13 +87,21 @@ class WholeModel:
         step: int,
         first_row: int,
         training: bool,
+        spare_bytes: int = 0,
     ) -> ForwardPass:
         """Runs a microbatch's forward pass locally. ``columns`` are [batch, ...]; ``valid_targets`` per loss, over the whole step."""
         saved: dict[int, Any] = {}
 
         def run(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
             done = self.forward_of(
-                segment.index, parameters, inputs, valid, step=step, first_row=first_row, training=training
+                segment.index,
+                parameters,
+                inputs,
+                valid,
+                step=step,
+                first_row=first_row,
+                training=training,
+                spare_bytes=spare_bytes,
             )
             if done.saved is not None:
                 saved[segment.index] = done.saved

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from dcnr.completions.parameters import read_completions
+from dcnr.completions.parameters import TEXT_MAX_TOKENS, read_completions
 from dcnr.completions.ports import Tokenizer
 from dcnr.completions.prompts import read_prompts
 from dcnr.completions.structured import read_structure
@@ -18,9 +18,6 @@ from dcnr.gateway.generation import gateway_of, read_generation, read_request
 from dcnr.gateway.tokenization import finite, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.inference_types import TokenLogprobs
-
-_MAX_TOKENS = 16
-"""OpenAI's default for ``max_tokens``."""
 
 
 async def _complete(request: Request) -> Response:
@@ -39,7 +36,7 @@ async def _complete(request: Request) -> Response:
         gateway.grammars,
         gateway.limits,
         name="prompt",
-        max_tokens=_MAX_TOKENS,
+        max_tokens=TEXT_MAX_TOKENS,
         logprobs=fields.integer("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
         prompt_logprobs=echo and scored,
     )

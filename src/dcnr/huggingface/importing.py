@@ -70,7 +70,16 @@ class Folder(ModelDescription):
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.model.state_format`). Raises :class:`InvalidData`."""
         for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
-            yield vnode, weight_object(self.parameters_of(vnode))
+            yield vnode, self.object_of(vnode)
+
+    def object_of(self, vnode: VNodeId) -> bytes:
+        """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
+        return weight_object(self.parameters_of(vnode))
+
+    @property
+    def paths(self) -> list[Path]:
+        """The files with the weights."""
+        return sorted({tensor.path for tensor in self._stored.values()})
 
     def parameters_of(self, vnode: VNodeId) -> dict[str, Array]:
         """Returns a VNode's parameters in the dtypes of the files. Raises :class:`InvalidData`."""
@@ -201,7 +210,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     fields: ConfigFields = family.fields(values)
     decoder = family.read(fields)
     context = chosen_context(fields, decoder, context, context_most)
-    cut_at = decoder.positions * (decoder.positions < fields.size("max_position_embeddings"))
+    cut_at = decoder.positions if decoder.positions < fields.size("max_position_embeddings") else 0
     window = check_common(values, fields.known, context)
     if window is not None and not decoder.learned_positions:
         decoder = replace(decoder, positions=min(decoder.positions, window))

@@ -50,6 +50,8 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         facts["Base model"] = f"the DCNR release {code_span(name)}" + f", which comes from {on_hub}" * bool(hub)
     elif hub:
         facts["Base model"] = on_hub
+    if base is not None and not base.id:  # The adapter was trained outside of a network.
+        facts["Base model"] = on_hub or code_span(base.name)
     if base is not None and origin.get("base", base.name) != base.name:
         facts["Continues the adapter"] = code_span(origin["base"])
     if base is not None and (source := origin.get("hub") or origin.get("folder")):

@@ -24,6 +24,8 @@ from dcnr.model.rewrite import as_nodes
 from dcnr.model.weight_formats import PACKED, WEIGHT_FORMATS
 
 Array = np.ndarray[Any, Any]
+WeightFile = str | bytes | Callable[[], bytes]
+"""A VNode's state object: its path, its content, or a function that returns the content."""
 _DTYPES: Final = {"F16": "<f2", "BF16": "<u2", "F32": "<f4", "F64": "<f8", "U8": "u1"}
 """NumPy's dtype for each stored one. bfloat16 is read as its bits."""
 
@@ -48,8 +50,8 @@ class StoredWeights(Mapping[str, Parameter]):
     """A model's weights by ``<node id>.<name>``, with the ids of the model file and LoRA adapters merged into their layers. Reading from
     unusable files raises ``ValueError`` or ``OSError``."""
 
-    def __init__(self, trained: Network, files: Mapping[VNodeId, str | bytes]) -> None:
-        """``trained``: the rewritten model to whose VNodes the files belong. ``files``: the path or the content of each."""
+    def __init__(self, trained: Network, files: Mapping[VNodeId, WeightFile]) -> None:
+        """``trained``: the rewritten model to whose VNodes the files belong."""
         assert not (trained.adapters and trained.gguf), "merging an adapter would round GGUF weights again"
         self._network, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
@@ -102,13 +104,17 @@ class StoredWeights(Mapping[str, Parameter]):
         stored, shape, at = self._located[vnode][spec.name]
         row = math.prod(shape[1:])
         offset = at.start + first * row * state_format.ITEM_BYTES[stored]
-        return _elements(self._files[vnode], _DTYPES[stored], (end - first) * row, offset).reshape(-1, *shape[1:])
+        return _elements(self._file(vnode), _DTYPES[stored], (end - first) * row, offset).reshape(-1, *shape[1:])
 
-    def _locate(self, vnode: VNodeId) -> state_format.Located:
-        """Validates the header of a VNode's file, and returns where its parameters are."""
+    def _file(self, vnode: VNodeId) -> str | bytes:
         if vnode not in self._files:
             raise ValueError(f"the weights of VNode {vnode} are missing")
         file = self._files[vnode]
+        return file() if callable(file) else file
+
+    def _locate(self, vnode: VNodeId) -> state_format.Located:
+        """Validates the header of a VNode's file, and returns where its parameters are."""
+        file = self._file(vnode)
         size_bytes = Path(file).stat().st_size if isinstance(file, str) else len(file)
         begin = _elements(file, "u1", min(size_bytes, state_format.HEADER_BYTES_MOST), 0)
         return state_format.locate_weights(begin.data, size_bytes, self._network.vnodes[vnode].parameters)
@@ -121,12 +127,12 @@ def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
 
 
 def packed_file(
-    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, str], vnodes: Sequence[VNodeId], precision: str, folder: Path,
+    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[VNodeId], precision: str, folder: Path,
     most_bytes: float,
 ) -> CacheFile:  # fmt: skip
-    """The cache file of the packed weights of ``vnodes``, whose name is a hash of all that they depend on. ``files`` are named by their
-    content, and belong to the VNodes of the model ``written`` after ``rewrites``."""
-    names = sorted((vnode, Path(path).name) for vnode, path in files.items())
+    """The cache file of the packed weights of ``vnodes``, whose name is a hash of all that they depend on. ``files`` belong to the VNodes of
+    the model ``written`` after ``rewrites``. Paths are named by their content; without paths, ``folder`` must be for these weights alone."""
+    names = sorted((vnode, Path(path).name) for vnode, path in files.items() if isinstance(path, str))
     facts = [
         WEIGHT_FORMATS[precision].known_answer,
         matrix_class(precision).LAYOUT,

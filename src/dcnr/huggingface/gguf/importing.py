@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from pathlib import Path
 from typing import Any
 
 import gguf
@@ -30,7 +30,7 @@ from dcnr.ids import VNodeId
 from dcnr.inference.chat.templates import PLAIN
 from dcnr.inference.special_tokens import END_OF_TURN
 from dcnr.model.analysis import analyse
-from dcnr.model.network import VNodeInfo
+from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.state_format import encode_header, weight_entry
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
@@ -51,6 +51,7 @@ class GgufImport(ModelDescription):
 
     remarks: tuple[str, ...]
     """Notes on the import for the user, as sentences."""
+    _network: Network = field(repr=False, compare=False)
     _source: GgufSource = field(repr=False)
     _tensors: tuple[tuple[TensorMap, GgufTensor], ...] = field(repr=False)
 
@@ -61,9 +62,7 @@ class GgufImport(ModelDescription):
             hub.download(self._source.on_hub, progress)
             model = read_gguf(on_hub(self._source.on_hub), context=declared_length(self.definition))
         for mapping, tensor in {pair[0].name: pair for pair in model._tensors}.values():
-            for rows in _chunks(tensor):
-                if mapping.negative_exp and (_values(rows, tensor) >= 0).any():
-                    raise InvalidData(f"{tensor.part.name}: {tensor.name}: found 0 or more, expected negative numbers")
+            for rows in _chunks(mapping, tensor):
                 done += rows.nbytes
                 if progress is not None:
                     progress("reading", done, model.size_bytes)
@@ -72,9 +71,18 @@ class GgufImport(ModelDescription):
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Yields each VNode's weights as a state object (:mod:`dcnr.model.state_format`). Raises :class:`InvalidData`."""
-        network = analyse(self.definition)
-        for vnode, group in groupby(self._tensors, lambda pair: pair[0].vnode):
-            yield vnode, _object(network.vnodes[vnode], dict(group))
+        for vnode in dict.fromkeys(mapping.vnode for mapping, _ in self._tensors):
+            yield vnode, self.object_of(vnode)
+
+    def object_of(self, vnode: VNodeId) -> bytes:
+        """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
+        tensors = {mapping: tensor for mapping, tensor in self._tensors if mapping.vnode == vnode}
+        return _object(self._network.vnodes[vnode], tensors)
+
+    @property
+    def paths(self) -> list[Path]:
+        """The files with the weights, once they are on the disk."""
+        return [Path(part.name) for part in self._source.parts]
 
 
 def _object(info: VNodeInfo, tensors: Mapping[TensorMap, GgufTensor]) -> bytes:
@@ -97,7 +105,7 @@ def _copy_rows(
 ) -> None:
     """Writes a tensor's rows into the parameters, which begin at ``places`` in ``buffer``. A ``matrix`` keeps its type."""
     order, done = mapping.row_order(), 0
-    for chunk in _chunks(tensor):
+    for chunk in _chunks(mapping, tensor):
         rows = chunk.reshape(-1, tensor.size_bytes // mapping.row_count)
         rows = rows if matrix else mapping.from_file(_values(rows, tensor)).view(np.uint8)
         targets, done = order[done : done + len(rows)], done + len(rows)
@@ -111,14 +119,20 @@ def _copy_rows(
 def _share(mapping: TensorMap, tensor: GgufTensor) -> GgufTensor:
     """Returns the part of a tensor that belongs to the mapping's VNode."""
     axis, index, count = mapping.share or (0, 0, 1)
-    return tensor if count == 1 else tensor.piece(axis, index * (size := tensor.shape[axis] // count), size)
+    if count == 1:
+        return tensor
+    size = tensor.shape[axis] // count
+    return tensor.piece(axis, index * size, size)
 
 
-def _chunks(tensor: GgufTensor) -> Iterator[Array]:
-    """Yields the bytes of a tensor, some entries of its first dimension at a time."""
+def _chunks(mapping: TensorMap, tensor: GgufTensor) -> Iterator[Array]:
+    """Yields the bytes of a tensor, some entries of its first dimension at a time. Raises :class:`InvalidData` for impossible values."""
     step = max(1, _CHUNK_BYTES // (tensor.stride_bytes or tensor.size_bytes // tensor.shape[0]))
     for first in range(0, tensor.shape[0], step):
-        yield tensor.rows(first, min(step, tensor.shape[0] - first))
+        rows = tensor.rows(first, min(step, tensor.shape[0] - first))
+        if mapping.negative_exp and (_values(rows, tensor) >= 0).any():
+            raise InvalidData(f"{tensor.part.name}: {tensor.name}: found 0 or more, expected negative numbers")
+        yield rows
 
 
 def _values(rows: Array, tensor: GgufTensor) -> Array:
@@ -159,14 +173,15 @@ def read_gguf(
         elif len(tensor.shape) == 1 and TENSOR_TYPES[tensor.type].quantized:
             raise InvalidData(f"{where}: {tensor.name}: found the type {tensor.type}, expected F32, F16 or BF16")
     licence = _text(metadata, "license")
-    largest = max(stored.values(), key=lambda tensor: tensor.size_bytes * tensor.name.startswith("blk."))
+    largest = max(stored.values(), key=lambda tensor: tensor.size_bytes if tensor.name.startswith("blk.") else 0)
     origin = {"quantization": _FILE_TYPES.get(str(metadata.get("general.file_type")), largest.type)}
     if base := hub.hub_name(_text(metadata, "base_model.0.repo_url"))[0] or _text(metadata, "base_model.0.name"):
         origin["base_model"] = base
     if chat_template is not None:
         origin[GIVEN_TEMPLATE] = "yes"
+    definition = with_tensor_types(network.definition, types)
     return GgufImport(
-        definition=with_tensor_types(network.definition, types),
+        definition=definition,
         parameters=network.parameter_count,
         size_bytes=sum(tensor.size_bytes for tensor in stored.values()),
         tokenizer=text.tokenizer,
@@ -177,6 +192,7 @@ def read_gguf(
         or (source.on_hub.licence if source.on_hub else ""),
         origin=origin,
         remarks=(*source.remarks, *text.remarks, *filter(None, [template_remark])),
+        _network=analyse(definition),
         _source=source,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
     )

@@ -28,6 +28,11 @@ def state_folder(environment: Mapping[str, str]) -> Path:
     return Path(environment.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "dcnr"
 
 
+def cache_folder(environment: Mapping[str, str]) -> Path:
+    """Returns the user's folder for files that DCNR can make again, as the XDG base directory specification defines it."""
+    return Path(environment.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dcnr"
+
+
 def limitations() -> list[str]:
     """Describes the guarantees that this system cannot give, for `dcnr doctor`."""
     unlimited = "macOS does not limit the memory of the sandboxes for chat templates and grammars"

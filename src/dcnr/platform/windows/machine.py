@@ -28,6 +28,13 @@ def state_folder(environment: Mapping[str, str]) -> Path:
     return Path(environment.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local") / "dcnr" / "state"
 
 
+def cache_folder(environment: Mapping[str, str]) -> Path:
+    """``XDG_CACHE_HOME`` applies on Windows too, if it is set."""
+    if chosen := environment.get("XDG_CACHE_HOME"):
+        return Path(chosen) / "dcnr"
+    return Path(environment.get("LOCALAPPDATA") or Path.home() / "AppData" / "Local") / "dcnr" / "cache"
+
+
 def limitations() -> list[str]:
     found = [
         "at logoff and shutdown, and when its window is closed, Windows may kill a PNode after 5 s. If the handover takes longer, its "

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from dcnr.client.ports import Progress
 from dcnr.errors import DCNRError
 
 T = TypeVar("T")
+Progress = Callable[[str, int, int], None]
+"""Callback with what is being done, the amount that is done, and the total."""
 
 ENDING_S = 1.5
 """Longest time that program exit waits for canceled work to delete its temporary files."""

@@ -1,0 +1,154 @@
+"""Trains a LoRA adapter in this process. Data, defaults and arithmetic are those of a session, and so are the adapter's bits."""
+
+from __future__ import annotations
+
+import math
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import fields
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dcnr.errors import ComputeError, UsageError
+from dcnr.huggingface.adapters import write_adapter
+from dcnr.huggingface.exporting import prepare_folder
+from dcnr.huggingface.model_card import Provenance
+from dcnr.ids import VNodeId
+from dcnr.kernels.binding import NDArray
+from dcnr.llm.chat_data import ChatData, ChatRows
+from dcnr.llm.model_files import ModelFiles
+from dcnr.llm.outputs import FinetuneOutput
+from dcnr.model.graph import json_bytes
+from dcnr.model.lora import FLOAT32, INT8, LoRA, check_continued, implied_lora
+from dcnr.oracle import Trainer
+from dcnr.platform.available_memory import available_bytes
+from dcnr.platform.progress_bar import Update
+from dcnr.qlora.engines import int8_engines
+from dcnr.training.dataset import IGNORED_TARGET
+from dcnr.training.defaults import DataSize
+from dcnr.training.fit import context_of, fitted
+from dcnr.training.hyperparameters import Hyperparameters
+from dcnr.training.release_metadata import derived_origin
+
+_ONLY_IN_SESSIONS = {"checkpoint_every", "eval_every", "eval_batches", "eval_top_k", "redundancy", "exact", "unchosen"}
+"""The hyperparameters that have no meaning in one process."""
+_ACTIVATIONS_SHARE = 0.25
+"""Share of the free memory in which activations are kept for the backward pass, instead of being computed again."""
+
+
+def chosen_hyperparameters(files: ModelFiles, lora: LoRA | None, options: Mapping[str, Any]) -> Hyperparameters:
+    """Validates the arguments of ``finetune``, as far as that needs no data. Raises :class:`UsageError`."""
+    known = {field.name for field in fields(Hyperparameters)} - _ONLY_IN_SESSIONS
+    if unknown := sorted(options.keys() - known):
+        raise UsageError(
+            f"finetune has no argument {unknown[0]!r}: expected {', '.join(sorted(known))}. The learning rate is given as "
+            "optimizer=dcnr.AdamW(lr=...)",
+            argument=unknown[0],
+        )
+    if not isinstance(lora, LoRA | None):
+        raise UsageError(f"lora: found {lora!r:.40}, expected dcnr.LoRA(...)", argument="lora")
+    rewrites = [] if files.lora is None else [files.lora.rewrite]
+    lora = implied_lora(lora, rewrites) or LoRA()
+    check_continued(lora, rewrites, files.name)
+    if lora.base_precision == FLOAT32:
+        raise UsageError(
+            "base_precision: float32 needs torch and a network: use dcnr.local()", argument="base_precision"
+        )
+    chosen = Hyperparameters(lora=lora.on_base(INT8), **options)
+    chosen.recipe()
+    return chosen
+
+
+def finetune(
+    files: ModelFiles, data: ChatData, chosen: Hyperparameters, folder: Path, threads: int, update: Update
+) -> FinetuneOutput:
+    """Trains an adapter, or that of ``files`` further, and writes it into ``folder`` for ``peft``."""
+    recipe = fitted(chosen.recipe(DataSize.of(data.manifest, 0)), data.manifest)
+    context_of(files.network, data.manifest, recipe)
+    _check_writable(folder)
+    update(0, recipe.steps, "loading the weights")
+    trainer = Trainer(files.network, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
+    trainer.load_weights(_StateObjects(files))
+    trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
+    losses = _train(trainer, update)
+    _save(trainer, files, data, folder)
+    validation_loss = _mean_loss(trainer, ChatRows(data, "validation"))
+    return FinetuneOutput(path=folder, losses=losses, validation_loss=validation_loss, recipe=recipe)
+
+
+class _StateObjects(Mapping[VNodeId, bytes]):
+    """A model's state objects. Each is read when the trainer packs it, so the unpacked weights are never in memory together."""
+
+    def __init__(self, files: ModelFiles) -> None:
+        self._files, self._vnodes = files, [*files.holders, *files.adapters]
+
+    def __getitem__(self, vnode: VNodeId) -> bytes:
+        return self._files.base.object_of(vnode) if vnode in self._files.network.vnodes else self._files.adapters[vnode]
+
+    def __iter__(self) -> Iterator[VNodeId]:
+        return iter(self._vnodes)
+
+    def __len__(self) -> int:
+        return len(self._vnodes)
+
+
+def _check_writable(folder: Path) -> None:
+    """Raises :class:`UsageError` now, instead of after the training, if the adapter cannot be saved."""
+    try:
+        prepare_folder(folder)
+        tempfile.TemporaryFile(dir=folder).close()
+    except OSError as error:
+        raise UsageError(f"output_dir: {folder} cannot be written: {error.strerror}", argument="output_dir") from error
+
+
+def _train(trainer: Trainer, update: Update) -> list[float]:
+    steps, started_at, losses = trainer.recipe.steps, time.monotonic(), []
+    update(0, steps, f"step 0 of {steps}")
+    for step in range(1, steps + 1):
+        loss = trainer.step().loss
+        if not math.isfinite(loss):
+            raise ComputeError(f"the loss of step {step} is {loss}: lower the learning rate")
+        losses.append(loss)
+        left_s = (time.monotonic() - started_at) / step * (steps - step)
+        update(step, steps, f"step {step} of {steps}  loss {loss:.4f}  {timedelta(seconds=round(left_s))} left")
+    return losses
+
+
+def _mean_loss(trainer: Trainer, rows: ChatRows) -> float | None:
+    """Returns the loss per answer token of all ``rows``; ``None`` = there are none."""
+    total, answer_tokens = 0.0, 0
+    for row in range(rows.total):
+        example = {column: rows.take(column, [row]) for column in ("tokens", "targets")}
+        count = int(np.count_nonzero(example["targets"] != IGNORED_TARGET))
+        total += count * trainer.loss(example)
+        answer_tokens += count
+    return total / answer_tokens if answer_tokens else None
+
+
+def _save(trainer: Trainer, files: ModelFiles, data: ChatData, folder: Path) -> None:
+    recipe, weights = trainer.recipe, trainer.state_dict()
+
+    def parameters_of(vnode: VNodeId) -> dict[str, NDArray]:
+        return {spec.name: weights[f"{vnode}.{spec.name}"] for spec in trainer.network.vnodes[vnode].parameters}
+
+    origin: dict[str, str | int] = {
+        **derived_origin(files, adapter=False),
+        "step": recipe.steps,
+        "data": data.manifest.name,
+        "examples": data.manifest.train.count,
+        "recipe": json_bytes(recipe.to_json()).decode(),
+    }
+    write_adapter(
+        folder,
+        files.network.definition,
+        parameters_of,
+        Provenance(name=folder.name, origin=origin, lora=recipe.lora, base=files),
+        tokenizer=files.tokenizer,
+        chat_template=files.chat_template,
+        generation=files.generation,
+        licence=files.licence,
+    )

@@ -1,0 +1,263 @@
+"""``dcnr.LLM``: a language model in the caller's process, with the names and arguments of vLLM's ``LLM``."""
+
+from __future__ import annotations
+
+import os
+import threading
+import weakref
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Literal, Self, overload
+
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
+from dcnr.config import LIMITS
+from dcnr.errors import UsageError
+from dcnr.llm.cache import cache_kernels, version_of
+from dcnr.llm.generation import Generation
+from dcnr.llm.local_model import LocalModel, ModelLoader
+from dcnr.llm.model_files import ModelName, open_adapter, open_model
+from dcnr.llm.outputs import FinetuneOutput, RequestOutput
+from dcnr.llm.params import LoRARequest, SamplingParams
+from dcnr.llm.requests import Conversation, Prompt, conversations_in, prompt_bodies, read_request, request_fields
+from dcnr.model.lora import LoRA
+from dcnr.platform.background import in_background
+from dcnr.platform.cores import physical_cores
+from dcnr.platform.loop_thread import LoopThread
+from dcnr.platform.progress_bar import progress_bar
+
+Params = SamplingParams | Sequence[SamplingParams] | None
+Adapter = LoRARequest | ModelName | None
+_WEIGHT_FORMATS = {"auto": "", "int8": "int8", "fp16": "fp16", "float16": "fp16", "half": "fp16", "float32": "float32"}
+"""The weight format for each ``dtype``."""
+
+
+class LLM:
+    """A language model in this process. With equal settings, its tokens and its adapters have the bits that a network gives.
+
+    ``model``: a name or address on the Hugging Face Hub, a ``transformers`` or ``peft`` folder, a GGUF file, OWNER/REPO:Q4_K_M, or a model
+    of the local Ollama. ``revision``: a branch, tag or commit on the hub. ``dtype``: the weight format, ``int8`` (``auto``), ``float16``
+    or ``float32``; GGUF weights stay as they are. ``max_model_len``: the context length; by default as the free memory allows.
+    ``threads``: by default the physical cores; they change no bit. Raises the errors of ``dcnr.pretrained``.
+
+    Threads may share it, and their requests share batches. The weights are loaded by the first request.
+    """
+
+    def __init__(
+        self,
+        model: ModelName,
+        *,
+        revision: str | None = None,
+        dtype: str = "auto",
+        max_model_len: int | None = None,
+        threads: int | None = None,
+    ) -> None:
+        if dtype not in _WEIGHT_FORMATS:
+            raise UsageError(f"dtype: found {dtype!r}, expected one of {', '.join(_WEIGHT_FORMATS)}", argument="dtype")
+        for name, value in (("max_model_len", max_model_len), ("threads", threads)):
+            if value is not None and (type(value) is not int or value < 1):
+                raise UsageError(f"{name}: found {value!r}, expected an integer of at least 1", argument=name)
+        self._base, adapter = open_model(model, revision or "")
+        self._files = self._base if adapter is None else self._base.with_adapter(adapter)
+        self._threads = threads or physical_cores()
+        self._templates, self._grammars = ChatTemplates(), GrammarSandbox(LIMITS, LIMITS.grammar_cpu_s)
+        self._loader = ModelLoader(
+            self._base.network, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates
+        )
+        self._loaded: dict[str, LocalModel] = {}
+        """The model itself under '', and the adapter that was used last under the version of its files."""
+        self._lock = threading.Lock()
+        self._loop = LoopThread()
+        # The garbage collector may run on the loop's thread, which cannot wait for itself.
+        ending = threading.Thread(target=_shut_down, args=(self._loop, self._templates), daemon=True)
+        self._finalizer = weakref.finalize(self, ending.start)
+        self._finalizer.atexit = False
+        cache_kernels()
+
+    def __repr__(self) -> str:
+        return f"<LLM {self._files.name!r}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Free the weights, and end the model's threads and its sandbox. That also happens when the object is garbage-collected."""
+        with self._lock:
+            if self._finalizer.detach():
+                _shut_down(self._loop, self._templates)
+                self._loaded.clear()
+
+    @overload
+    def generate(
+        self,
+        prompts: Prompt | Iterable[Prompt],
+        sampling_params: Params = None,
+        *,
+        stream: Literal[False] = False,
+        **options: Any,
+    ) -> list[RequestOutput]: ...
+
+    @overload
+    def generate(
+        self,
+        prompts: Prompt | Iterable[Prompt],
+        sampling_params: Params = None,
+        *,
+        stream: Literal[True],
+        **options: Any,
+    ) -> Generator[RequestOutput]: ...
+
+    def generate(  # type: ignore[misc]
+        self,
+        prompts: Prompt | Iterable[Prompt],
+        sampling_params: Params = None,
+        *,
+        use_tqdm: bool = True,
+        lora_request: Adapter = None,
+        stream: bool = False,
+    ) -> list[RequestOutput] | Generator[RequestOutput]:
+        """Continue one prompt or many, with continuous batching. Returns one output for each prompt, in their order.
+
+        ``prompts``: texts or token ids. ``sampling_params``: one for all prompts, or one for each. ``use_tqdm``: show a progress bar for
+        several prompts, in a terminal or notebook. ``lora_request``: a ``peft`` folder, its name on the hub, or a ``LoRARequest``. With
+        ``stream``, the result yields outputs with only the new text and tokens; closing it aborts the requests.
+
+        Raises :class:`UsageError` for an invalid request, before any is computed.
+        """
+        generation = self._prepare(prompt_bodies(prompts), sampling_params, lora_request)
+        return self._stream(generation) if stream else generation.results(use_tqdm)
+
+    @overload
+    def chat(
+        self,
+        messages: Conversation | Sequence[Conversation],
+        sampling_params: Params = None,
+        *,
+        stream: Literal[False] = False,
+        **options: Any,
+    ) -> list[RequestOutput]: ...
+
+    @overload
+    def chat(
+        self,
+        messages: Conversation | Sequence[Conversation],
+        sampling_params: Params = None,
+        *,
+        stream: Literal[True],
+        **options: Any,
+    ) -> Generator[RequestOutput]: ...
+
+    def chat(  # type: ignore[misc]
+        self,
+        messages: Conversation | Sequence[Conversation],
+        sampling_params: Params = None,
+        *,
+        use_tqdm: bool = True,
+        lora_request: Adapter = None,
+        stream: bool = False,
+        add_generation_prompt: bool | None = None,
+        continue_final_message: bool = False,
+        tools: Sequence[Mapping[str, Any]] | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> list[RequestOutput] | Generator[RequestOutput]:
+        """Write the next message of one conversation or of many, through the model's chat template.
+
+        ``messages`` and the last four arguments are the fields of ``/v1/chat/completions``. The rest is as in :meth:`generate`.
+        """
+        shared = {
+            "add_generation_prompt": add_generation_prompt,
+            "continue_final_message": continue_final_message,
+            "tools": tools,
+            "chat_template_kwargs": chat_template_kwargs,
+        }
+        bodies = [{"messages": conversation, **shared} for conversation in conversations_in(messages)]
+        generation = self._prepare(bodies, sampling_params, lora_request)
+        return self._stream(generation) if stream else generation.results(use_tqdm)
+
+    def finetune(
+        self,
+        data: str | Path | Sequence[Any],
+        output_dir: str | Path,
+        *,
+        lora: LoRA | None = None,
+        columns: Mapping[str, str] | None = None,
+        split: float | None = None,
+        use_tqdm: bool = True,
+        **hyperparameters: Any,
+    ) -> FinetuneOutput:
+        """Train a LoRA adapter on the int8 or GGUF weights, and save it in ``output_dir`` for ``peft``. This model stays as it is.
+
+        ``data``: chat examples, as files or a list of dicts. ``columns`` names their parts, and ``split`` is the share that is held out, as
+        in ``Client.add_data``. ``lora`` and ``hyperparameters`` (``steps``, ``epochs``, ``batch_size``, ``optimizer``, ``schedule``,
+        ``context``, ``seed`` and others) are those of ``Client.train``, with its defaults. A model that is an adapter is trained further.
+
+        Raises :class:`UsageError`, also if the folder has an adapter already, and :class:`~dcnr.errors.InvalidData`.
+        """
+        from dcnr.llm.chat_data import read_chat_data  # Inference starts sooner without these.
+        from dcnr.llm.finetuning import chosen_hyperparameters, finetune
+
+        self._check_open()
+        chosen = chosen_hyperparameters(self._files, lora, hyperparameters)
+        read = partial(read_chat_data, data, self._files, columns or {}, chosen.context, split)
+        examples = self._loop.run(
+            in_background(read, None)
+        )  # It starts an event loop, which a notebook's thread cannot.
+        folder = Path(output_dir).expanduser().absolute()
+        with progress_bar(use_tqdm) as update:
+            return finetune(self._files, examples, chosen, folder, self._threads, update)
+
+    def _prepare(self, bodies: Sequence[Mapping[str, Any]], params: Params, adapter: Adapter) -> Generation:
+        fields = request_fields(bodies, params)
+        model = self._model(adapter.lora_path if isinstance(adapter, LoRARequest) else adapter)
+        requests = []
+        for number, one in enumerate(fields):
+            try:
+                requests.append(self._loop.run(read_request(one, model, self._grammars)))
+            except UsageError as error:
+                if len(fields) > 1:
+                    error.add_note(f"This concerns the prompt at index {number}.")
+                raise
+        return Generation(model, requests, self._loop)
+
+    def _stream(self, generation: Generation) -> Generator[RequestOutput]:
+        """Yields a generation's deltas. As a method, it keeps this object from being garbage-collected meanwhile."""
+        yield from generation.deltas()
+
+    def _model(self, adapter: ModelName | None) -> LocalModel:
+        """Returns the model with an adapter or without one, and loads it if necessary."""
+        key = "" if adapter is None else _adapter_version(adapter)
+        with self._lock:
+            self._check_open()
+            if key not in self._loaded:
+                files = self._files
+                if adapter is not None:
+                    files = self._base.with_adapter(open_adapter(adapter))
+                    self._loaded = {key: model for key, model in self._loaded.items() if not key}
+                self._loaded[key] = self._loader.load(files)
+            return self._loaded[key]
+
+    def _check_open(self) -> None:
+        if not self._finalizer.alive:
+            raise UsageError("this LLM is closed: create another one")
+
+
+def _adapter_version(adapter: ModelName) -> str:
+    """Identifies an adapter, so that one is loaded again after its folder has changed. Raises :class:`UsageError`."""
+    if not isinstance(adapter, str | os.PathLike) or not os.fspath(adapter):
+        raise UsageError(
+            f"lora_request: found {adapter!r:.60}, expected one folder, name or dcnr.LoRARequest",
+            argument="lora_request",
+        )
+    folder = Path(os.path.expanduser(adapter))
+    if not os.path.isdir(folder):
+        return os.fspath(adapter)
+    return version_of([folder, *sorted(filter(Path.is_file, folder.iterdir()))])
+
+
+def _shut_down(loop: LoopThread, templates: ChatTemplates) -> None:
+    loop.run(templates.__aexit__())
+    loop.stop()

@@ -1,0 +1,89 @@
+"""Loads a model into this process as a serving process would, and offers it to :mod:`dcnr.completions`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.sandboxes.chat_templates import ChatTemplates
+from dcnr.config import LIMITS
+from dcnr.data.chat.chat_model import ChatModel
+from dcnr.data.text.tokenizer import load_tokenizer
+from dcnr.errors import Unavailable, UsageError
+from dcnr.inference.model_runner import load, threads_for
+from dcnr.inference.requests import new_request
+from dcnr.inference.serving_class import find_backend
+from dcnr.json_documents import field_values
+from dcnr.llm.async_engine import AsyncEngine
+from dcnr.llm.cache import packed_folder
+from dcnr.llm.model_files import ModelFiles
+from dcnr.model.inference_memory import kv_capacity, memory
+from dcnr.model.kv_cache_support import precision_for
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.platform.allocator import return_freed_memory
+from dcnr.platform.available_memory import available_bytes
+
+
+@dataclass(frozen=True, kw_only=True)
+class LocalModel(ChatModel):
+    """A model in this process. Implements :class:`~dcnr.completions.ports.LanguageModel`, which describes the members."""
+
+    engine: AsyncEngine
+
+    @property
+    def context(self) -> int:
+        return self.engine.context
+
+    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+        async with aclosing(self.engine.generate(new_request(prompt, self.context, **settings))) as chunks:
+            async for chunk in chunks:
+                yield TokenChunk(**field_values(chunk), fingerprint="")
+
+
+class ModelLoader:
+    """Loads one model, with or without an adapter. Unless ``max_model_len`` asks for more, its KV cache is that of a PNode with the free
+    memory. ``precision``: the weight format; '' = the default. Raises :class:`UsageError` for what the model cannot have."""
+
+    def __init__(
+        self, written: Network, precision: str, max_model_len: int | None, threads: int, templates: ChatTemplates
+    ) -> None:
+        if precision and written.gguf:
+            raise UsageError("dtype: GGUF weights are never converted: leave it out", argument="dtype")
+        self._precision = precision_for(written, precision)
+        self._threads, self._templates = threads_for(written, threads), templates
+        needs, free_bytes = memory(rewritten(written, SERVING), self._precision, LIMITS), available_bytes()
+        self._context = max_model_len or needs.context(free_bytes)
+        if self._context > needs.longest:
+            raise UsageError(
+                f"max_model_len: found {max_model_len}, expected at most the model's {needs.longest}",
+                argument="max_model_len",
+            )
+        self._kv_tokens = max(needs.cache.tokens(needs.cache_bytes(free_bytes)), kv_capacity(self._context))
+
+    def load(self, files: ModelFiles) -> LocalModel:
+        """Packs the weights, or maps them from the cache. Raises :class:`Unavailable` if the native kernels do not work."""
+        backend = find_backend(self._precision, self._threads)
+        if backend.target is None:
+            raise Unavailable(f"the native kernels cannot be used here: {backend.fallback}")
+        written, tokenizer = files.network, load_tokenizer(files.tokenizer)
+        # Unless the weights are GGUF, an adapter is merged into them. Caching that would take the size of the model for each adapter.
+        merged = files.lora is not None and not written.gguf
+        with files.weight_files() as weights:
+            settings: dict[str, Any] = {
+                "files": weights,
+                "rewrites": TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite),
+                "precision": self._precision,
+                "vocabulary": tokenizer.vocab,
+                "positions": self._kv_tokens,
+                "parts": [],
+                "part": 0,
+                "packed_folder": None if merged else packed_folder(written.definition.name, files.base.paths),
+            }
+            runner = load(written, settings, backend)
+        return_freed_memory()
+        engine = AsyncEngine(runner, tokenizer, self._context)
+        return LocalModel(tokenizer=tokenizer, release=files, templates=self._templates, engine=engine)

@@ -1,0 +1,147 @@
+"""Finds and reads the files of a model and of its adapters, and gives their weights in the form that a PNode downloads."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import cache, lru_cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dcnr.errors import InvalidData, Unavailable, UnknownName, UsageError
+from dcnr.huggingface import hub
+from dcnr.huggingface.adapters import AdapterFolder
+from dcnr.huggingface.gguf.sources import GgufSource, on_hub
+from dcnr.huggingface.importing import Folder
+from dcnr.huggingface.sources import locate, read_folder, resolved
+from dcnr.ids import VNodeId
+from dcnr.inference.stored_weights import WeightFile
+from dcnr.model.analysis import analyse
+from dcnr.model.lora import LoRA
+from dcnr.model.network import Network
+from dcnr.platform.progress_bar import progress_bar
+
+if TYPE_CHECKING:
+    from dcnr.huggingface.gguf.importing import GgufImport
+
+ModelName = str | os.PathLike[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ModelFiles:
+    """A published model, with or without an adapter. Implements :class:`~dcnr.training.release_metadata.ReleaseMetadata`, without ids."""
+
+    name: str
+    """The name or absolute path by which the base model is found again."""
+    base: Folder | GgufImport
+    network: Network
+    tokenizer: bytes
+    chat_template: str
+    generation: Mapping[str, Any]
+    licence: str
+    origin: Mapping[str, str | int]
+    lora: LoRA | None = None
+    adapters: Mapping[VNodeId, bytes] = field(default_factory=dict)
+    """The state objects of the adapter VNodes."""
+    id: str = ""
+    base_id: str = ""
+
+    @property
+    def holders(self) -> list[VNodeId]:
+        """The VNodes of the base that have parameters."""
+        return [vnode for vnode, info in self.network.vnodes.items() if info.parameters]
+
+    def with_adapter(self, adapter: AdapterFolder) -> ModelFiles:
+        """Returns this base with an adapter, which may bring its own chat template. Raises :class:`InvalidData` if it does not fit."""
+        lora, fitted = adapter.fitted(self, self.network.definition, self.tokenizer)
+        return replace(
+            self,
+            lora=lora,
+            adapters=dict(fitted.weights()),
+            tokenizer=fitted.tokenizer,
+            chat_template=fitted.chat_template,
+            generation=fitted.generation,
+        )
+
+    @contextmanager
+    def weight_files(self) -> Iterator[dict[VNodeId, WeightFile]]:
+        """Yields the state object of each VNode. Those of the base are read when they are needed, and only one is kept."""
+        read = lru_cache(maxsize=1)(self.base.object_of)
+        try:
+            yield {**{vnode: partial(read, vnode) for vnode in self.holders}, **self.adapters}
+        finally:
+            read.cache_clear()
+
+
+def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolder | None]:
+    """Reads all of a model but its weights. If ``name`` means an adapter, returns its base and it. Raises as ``dcnr.pretrained``."""
+    model, adapter = _read(name, revision), None
+    if isinstance(model, AdapterFolder):
+        adapter, name = model, model.config.base
+        model = _base_of(adapter)
+    if not model.tokenizer:
+        raise InvalidData(f"{name}: found no tokenizer.json, which a model needs to read text")
+    path = Path(os.path.expanduser(name))
+    files = ModelFiles(
+        name=str(path.absolute()) if os.path.exists(path) else os.fspath(name),
+        base=model,
+        network=analyse(model.definition),
+        tokenizer=model.tokenizer,
+        chat_template=model.chat_template,
+        generation=model.generation,
+        licence=model.licence,
+        origin=model.origin,
+    )
+    return files, adapter
+
+
+def open_adapter(name: ModelName) -> AdapterFolder:
+    """Reads a ``peft`` folder on the disk or on the hub. Raises as ``dcnr.pretrained``."""
+    adapter = _read(name, "")
+    if not isinstance(adapter, AdapterFolder):
+        raise UsageError(f"lora_request: {name} is a complete model, expected a peft adapter", argument="lora_request")
+    return adapter
+
+
+def _base_of(adapter: AdapterFolder) -> Folder | GgufImport:
+    name = adapter.config.base
+    try:
+        base = _read(name, adapter.config.revision)
+        if isinstance(base, AdapterFolder):
+            raise UsageError("it is an adapter, too")
+    except (UnknownName, UsageError, Unavailable) as error:
+        raise type(error)(
+            f"{adapter.folder} is an adapter, whose base model {name!r} cannot be loaded ({error}): load the base, and give the "
+            "adapter as lora_request"
+        ) from error
+    return base
+
+
+def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport:
+    found = resolved(locate(name if isinstance(name, str) else Path(name), revision))
+    with _download_bar() as on_progress:
+        if not isinstance(found, GgufSource):
+            return read_folder(found, None, on_progress)
+        from dcnr.huggingface.gguf.importing import read_gguf  # It needs the optional package gguf.
+
+        if found.on_hub is not None:
+            if hub.left_bytes(found.on_hub):
+                read_gguf(found)  # What is not supported need not be downloaded.
+            hub.download(found.on_hub, on_progress)
+            found = on_hub(found.on_hub)
+        return read_gguf(found)
+
+
+@contextmanager
+def _download_bar() -> Iterator[hub.Progress]:
+    """Yields the callback of a progress bar that only appears if something is downloaded."""
+    with ExitStack() as stack:
+        bar = cache(lambda: stack.enter_context(progress_bar()))
+
+        def on_progress(activity: str, done: int, total: int) -> None:
+            if done < total or bar.cache_info().currsize:
+                bar()(done, total, f"{activity}: {done >> 20:,} of {total >> 20:,} MiB")
+
+        yield on_progress

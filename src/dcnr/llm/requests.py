@@ -1,0 +1,123 @@
+"""Turns the arguments of ``generate`` and ``chat`` into completions. They pass the gateway's parsers, so both make equal prompts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import read_conversation
+from dcnr.completions.parameters import TEXT_MAX_TOKENS, read_completions
+from dcnr.completions.ports import LanguageModel
+from dcnr.completions.prompts import read_prompts
+from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.sandboxes.grammars import GrammarSandbox
+from dcnr.completions.structured import read_structure
+from dcnr.completions.text_stream import CompletionParams
+from dcnr.config import LIMITS
+from dcnr.errors import UsageError
+from dcnr.inference.detokenizer import decoded
+from dcnr.llm.params import SamplingParams, request_body
+
+Prompt = str | Sequence[int] | Mapping[str, Any]
+"""A text, its token ids, or a dict with ``prompt`` or ``prompt_token_ids``."""
+Conversation = Sequence[Mapping[str, Any]]
+"""Messages as in OpenAI's API."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """A validated prompt, with the parameters of its ``n`` completions."""
+
+    text: str
+    tokens: list[int]
+    completions: Sequence[CompletionParams]
+
+
+def prompt_bodies(prompts: Prompt | Iterable[Prompt]) -> list[dict[str, Any]]:
+    """Returns the field ``prompt`` of each request, for one prompt or many. Raises :class:`UsageError`."""
+    several: list[Any] = [prompts]
+    if isinstance(prompts, Iterable) and not isinstance(prompts, str | bytes | Mapping):
+        several = list(prompts)
+        if several and hasattr(several[0], "__int__") and not isinstance(several[0], Iterable):  # A token id.
+            several = [several]
+    bodies = []
+    for given in several:
+        prompt = given.get("prompt_token_ids", given.get("prompt")) if isinstance(given, Mapping) else given
+        if prompt is None:
+            raise UsageError(
+                f"prompts: found {given!r:.60}, expected a text or token ids. For messages, use chat()",
+                argument="prompts",
+            )
+        bodies.append({"prompt": [prompt]})
+    return bodies
+
+
+def conversations_in(messages: Conversation | Sequence[Conversation]) -> Sequence[Any]:
+    """Returns a list of conversations, for one or many. Raises :class:`UsageError`."""
+    if not isinstance(messages, list | tuple):
+        raise UsageError(
+            f'messages: found {messages!r:.60}, expected a list such as [{{"role": "user", "content": "Hello"}}]',
+            argument="messages",
+        )
+    return messages if all(isinstance(one, list | tuple) for one in messages) else [messages]
+
+
+def request_fields(
+    bodies: Sequence[Mapping[str, Any]], params: SamplingParams | Sequence[SamplingParams] | None
+) -> list[Fields]:
+    """Joins each prompt's fields with its sampling parameters. Raises :class:`UsageError`."""
+    each: Sequence[Any] = params if isinstance(params, list | tuple) else [params or SamplingParams()] * len(bodies)
+    if len(each) != len(bodies) or not all(isinstance(one, SamplingParams) for one in each):
+        raise UsageError(
+            f"sampling_params: expected a dcnr.SamplingParams, or a list of {len(bodies)}, one for each prompt",
+            argument="sampling_params",
+        )
+    try:
+        texts = [
+            json.dumps({**body, **request_body(one)}, default=_plain) for body, one in zip(bodies, each, strict=True)
+        ]
+    except (TypeError, ValueError, RecursionError) as error:
+        raise UsageError(f"prompts and their parameters must be JSON values: {error}") from error
+    return [Fields.of(text.encode()) for text in texts]
+
+
+def _plain(value: Any) -> Any:
+    """Converts a mapping, or a number or array of NumPy or torch, to what ``json`` writes."""
+    if isinstance(value, Mapping):
+        return dict(value)
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(f"found {value!r:.60}")
+
+
+async def read_request(fields: Fields, model: LanguageModel, grammars: GrammarSandbox) -> Request:
+    """Tokenizes and validates a request with a ``prompt`` or with ``messages``. Raises :class:`UsageError`."""
+    response_format = fields.fields("response_format")
+    if fields.get("messages") is None:
+        name, chat, max_tokens = "prompt", None, TEXT_MAX_TOKENS
+        (given,) = fields.get("prompt")
+        (tokens,) = await read_prompts(fields, model, 1)
+        structure = await read_structure(fields, response_format, model, LIMITS)
+    else:
+        name, given, max_tokens = "messages", None, LIMITS.default_max_tokens
+        chat = await read_conversation(fields, model, LIMITS)
+        tokens, reasoning = chat.tokens, reasoning_after(model, chat)
+        structure = await read_structure(fields, response_format, model, LIMITS, reasoning, chat.thinking)
+    logprobs = -1 if fields.get("logprobs") is None else fields.integer("logprobs", 0, 0, LIMITS.http_logprobs)
+    completions = await read_completions(
+        fields,
+        model,
+        [tokens],
+        structure,
+        grammars,
+        LIMITS,
+        name=name,
+        max_tokens=max_tokens,
+        chat=chat,
+        logprobs=logprobs,
+    )
+    text = given if isinstance(given, str) else decoded(model.tokenizer, tokens)
+    return Request(text=text, tokens=list(tokens), completions=completions)
