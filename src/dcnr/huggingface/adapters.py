@@ -237,7 +237,7 @@ class AdapterFolder:
         )
         found = next(filter(None, (list(filter(test, complete)) for test in tests)), [])
         if not found:
-            wanted = f"{named!r}" + f" at revision {commit[:12]}" * bool(commit)
+            wanted = f"{named!r} at revision {commit[:12]}" if commit else repr(named)
             problem = (
                 f"its base model {wanted} is no release: import it first, or" if named else "it names no base model:"
             )
@@ -345,7 +345,7 @@ def read_adapter(folder: Path, *, origin: Mapping[str, str | int] | None = None)
     config = read_adapter_config(file_in(folder, ADAPTER_CONFIG))
     path = file_in(folder, ADAPTER_WEIGHTS)
     if not path.is_file():
-        pickled = ", but adapter_model.bin, a pickle file" * file_in(folder, "adapter_model.bin").is_file()
+        pickled = ", but adapter_model.bin, a pickle file" if file_in(folder, "adapter_model.bin").is_file() else ""
         raise InvalidData(
             f"{folder}: found no {ADAPTER_WEIGHTS}{pickled}, expected weights in this format, which `save_pretrained` of peft writes"
         )

@@ -139,11 +139,11 @@ class Family(Layout):
         if fields.value("query_pre_attn_scalar") is not None:
             scale = 1.0 / math.sqrt(fields.number("query_pre_attn_scalar"))
         everywhere, within = self._ropes(fields, plain.head_dim)
-        return [
-            replace(plain, rope=rope, window=window, scale=scale * factor)
-            for window in windows
-            for rope, factor in [everywhere if window is None else within]
-        ]
+        layers = []
+        for window in windows:
+            rope, factor = everywhere if window is None else within
+            layers.append(replace(plain, rope=rope, window=window, scale=scale * factor))
+        return layers
 
     def _windows(self, fields: ConfigFields, count: int) -> tuple[int | None, ...]:
         """Returns the sliding window size of each block; ``None`` = full attention."""

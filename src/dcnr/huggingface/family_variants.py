@@ -102,7 +102,7 @@ class SmolLM3(Family):
             rotary = [(number + 1) % fields.size("no_rope_layer_interval") > 0 for number in range(count)]
         if not isinstance(rotary, list) or len(rotary) < count or any(entry not in (0, 1) for entry in rotary):
             raise fields.refuse("no_rope_layers", f"{count} times 0 or 1")
-        listed_kinds(fields, count, (FULL,), 1)
+        listed_kinds(fields, count, (FULL,), every=1)
         layers = super()._layers(fields, count, plain)
         return [layer if rotates else plain for layer, rotates in zip(layers, rotary, strict=False)]
 
@@ -227,7 +227,7 @@ class Gemma4(Family):
         )
 
     def _layers(self, fields: ConfigFields, count: int, plain: LayerSpec) -> list[LayerSpec]:
-        kinds = [*listed_kinds(fields, count, (FULL, SLIDING), 6)[:-1], FULL]  # As in `transformers`.
+        kinds = [*listed_kinds(fields, count, (FULL, SLIDING), every=6)[:-1], FULL]  # As in `transformers`.
         own = count - (fields.size("num_kv_shared_layers", count) if fields.value("num_kv_shared_layers") else 0)
         sources = {kind: number for number, kind in enumerate(kinds[:own])}
         if sources.keys() != set(kinds):
@@ -241,7 +241,7 @@ class Gemma4(Family):
             if number < own:
                 layers.append(replace(layer, values_from_keys=kind == FULL and fields.flag("attention_k_eq_v")))
             else:
-                hidden = layer.hidden * (1 + fields.flag("use_double_wide_mlp"))
+                hidden = 2 * layer.hidden if fields.flag("use_double_wide_mlp") else layer.hidden
                 layers.append(replace(layer, kv_source=sources[kind], hidden=hidden))
         return layers
 
@@ -265,8 +265,10 @@ class Gemma4(Family):
         return replace(plain, head_dim=block.size("head_dim"), kv_heads=block.size("num_key_value_heads"))
 
     def _rope_of(self, fields: ConfigFields, kind: str, head_dim: int) -> tuple[Rope, float]:
-        by_kind, name = fields.value("rope_parameters") or self.defaults["rope_parameters"], f"rope_parameters.{kind}"
-        if not isinstance(by_kind, Mapping) or not isinstance(given := by_kind.get(kind), Mapping):
+        name = f"rope_parameters.{kind}"
+        by_kind = fields.value("rope_parameters") or self.defaults["rope_parameters"]
+        given = by_kind.get(kind) if isinstance(by_kind, Mapping) else None
+        if not isinstance(given, Mapping):
             raise fields.refuse("rope_parameters", f"{FULL} and {SLIDING}")
         pairs = 0
         if given.get("rope_type") == "proportional":

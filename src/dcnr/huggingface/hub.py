@@ -179,7 +179,10 @@ def find(name: str, revision: str = "") -> OnHub:
         name = _checked(name, "name", info.id, _REPOSITORY)
         files = [sibling.rfilename for sibling in info.siblings or ()]
         ggufs = [_checked(name, "file name", file, _GGUF_FILE) for file in _ggufs(name, files, tag)]
-        config = ggufs[0] if ggufs else ADAPTER_CONFIG if ADAPTER_CONFIG in files else CONFIG
+        if ggufs:
+            config = ggufs[0]
+        else:
+            config = ADAPTER_CONFIG if ADAPTER_CONFIG in files else CONFIG
         commit = info.sha or get_hf_file_metadata(hf_hub_url(name, config, revision=revision or None)).commit_hash
         commit = _checked(name, "commit", commit, hub_cache.COMMIT)
         weights = tuple(_file(name, commit, file) for file in ggufs or _weights(files))
@@ -219,7 +222,9 @@ def _ggufs(name: str, files: Sequence[str], tag: str) -> list[str]:
 
 def _weights(files: Sequence[str]) -> list[str]:
     model = ["model.safetensors"] if "model.safetensors" in files else list(filter(WEIGHTS.fullmatch, files))
-    return model or [ADAPTER_WEIGHTS] * (ADAPTER_WEIGHTS in files)
+    if not model and ADAPTER_WEIGHTS in files:
+        return [ADAPTER_WEIGHTS]
+    return model
 
 
 def _checked(model: str, what: str, value: object, form: re.Pattern[str]) -> str:
@@ -253,8 +258,9 @@ def _in_cache(name: str, revision: str, tag: str) -> OnHub:
         if folder is None
         else [path.relative_to(folder).as_posix() for path in sorted(folder.rglob("*")) if path.is_file()]
     )
-    weights = _ggufs(f"the cache of {name}", files, tag) if files else []
-    if found is None or folder is None or not (weights := weights or _weights(files)):
+    ggufs = _ggufs(f"the cache of {name}", files, tag) if files else []
+    weights = ggufs or _weights(files)
+    if found is None or folder is None or not weights:
         raise Unavailable(
             f"the cache {exact.parent} has no weights of {name}, and the variable HF_HUB_OFFLINE forbids a download: unset it, "
             "or give the folder of a downloaded model"
@@ -283,7 +289,8 @@ def describe(model: OnHub) -> Path:
 
 def _small_file(model: OnHub, name: str) -> Path:
     """Returns the path of a file in the cache, to which it is downloaded if necessary."""
-    if not (path := _snapshot(model) / name).is_file():
+    path = _snapshot(model) / name
+    if not path.is_file():
         _fetch(model, _file(model.name, model.revision, name), lambda arrived: None)
     return path
 
@@ -446,7 +453,9 @@ class _ProgressWriter(io.BufferedWriter):
 def _status_error(host: str, name: str, status: int, reason: str) -> DCNRError:
     """The error for an HTTP status. ``reason`` is the hub's own explanation, if it gave one."""
     reason = " ".join(reason.split())[:_SHOWN_CHARACTERS]
-    answer = f"{host} answered the request for {name} with the status {status}" + f" ({reason})" * bool(reason)
+    answer = f"{host} answered the request for {name} with the status {status}"
+    if reason:
+        answer += f" ({reason})"
     match status:
         case HTTPStatus.UNAUTHORIZED:
             return Refused(

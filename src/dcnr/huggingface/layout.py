@@ -140,7 +140,10 @@ class _Tensors:
     def attention(self, layer: LayerSpec) -> Iterator[TensorMap]:
         decoder = self._decoder
         queries, keys = decoder.heads * layer.head_dim, layer.kv_heads * layer.head_dim
-        present = "q" if layer.kv_source is not None else "qk" if layer.values_from_keys else "qkv"
+        if layer.kv_source is not None:
+            present = "q"
+        else:
+            present = "qk" if layer.values_from_keys else "qkv"
         together: dict[str, list[tuple[str, int, int]]] = {}
         for part in present:
             together.setdefault(self.names[part], []).append((f"{part}.", 0, queries if part == "q" else keys))
@@ -150,8 +153,9 @@ class _Tensors:
                 # DCNR has all gates, then all queries. Files have the query and the gate of one head after another.
                 parts, order = [("q.", queries, queries), *parts], Swap(2, decoder.heads, layer.head_dim)
             yield from self._linear(key, "attention", parts, decoder.qkv_bias, rows=order)
-        for part in present[:2] if decoder.qk_norm else "":
-            yield from self.norm(f"{part}_norm", "attention", layer.head_dim)
+        if decoder.qk_norm:
+            for part in present.removesuffix("v"):
+                yield from self.norm(f"{part}_norm", "attention", layer.head_dim)
         yield from self._linear("o", "attention", [("o.", 0, decoder.dim)], decoder.out_bias)
 
     def delta(self, delta: DeltaSpec) -> Iterator[TensorMap]:
@@ -178,10 +182,14 @@ class _Tensors:
 
     def dense(self, hidden: int) -> Iterator[TensorMap]:
         decoder, bias = self._decoder, self._decoder.feed_forward_bias
-        for part in ("up", "gate") if decoder.fused else ("gate", "up") if decoder.gated else ("up",):
+        if decoder.fused:
+            parts = ["up", "gate"]
+        else:
+            parts = ["gate", "up"] if decoder.gated else ["up"]
+        for position, part in enumerate(parts):
             # A file's single matrix has the gate first, and DCNR's has it second.
             share = (0, int(part == "up"), 2) if self.names["gate"] == self.names["up"] else None
-            vnode, first = ("up_gate", hidden * (part == "gate")) if decoder.fused else (part, 0)
+            vnode, first = ("up_gate", position * hidden) if decoder.fused else (part, 0)
             yield from self._linear(part, vnode, [("", first, hidden)], bias, share=share)
         yield from self._linear("down", "down", [("", 0, decoder.dim)], bias)
 

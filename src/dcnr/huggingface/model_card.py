@@ -47,7 +47,9 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
         hub, revision = origin["hub"], origin.get("revision", "")
     on_hub = f"{code_span(hub)}, revision {code_span(revision)}" if hub else ""
     if (name := origin.get("base", hub) if base is None else base.name) != hub:
-        facts["Base model"] = f"the DCNR release {code_span(name)}" + f", which comes from {on_hub}" * bool(hub)
+        facts["Base model"] = f"the DCNR release {code_span(name)}"
+        if hub:
+            facts["Base model"] += f", which comes from {on_hub}"
     elif hub:
         facts["Base model"] = on_hub
     if base is not None and not base.id:  # The adapter was trained outside of a network.
@@ -65,7 +67,7 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     if "data" in origin:
         facts["Data"] = f"{code_span(origin['data'])}, {code_span(origin.get('examples', '?'))} training examples"
     if lora is not None:
-        facts["LoRA"] = str(lora) + ", merged into the weights" * (library != "peft")
+        facts["LoRA"] = str(lora) if library == "peft" else f"{lora}, merged into the weights"
     if (precision := base_precision_of(origin)) and "gguf" not in imported:
         facts["Base precision in training"] = precision
     if "step" in origin:
@@ -78,7 +80,7 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     # An adapter only fits the exact weights of its base.
     if hub and (library != "peft" or (base is not None and "hub" in base.origin)):
         front["base_model"] = str(hub)
-    front["tags"] = ["dcnr", *["lora"] * (lora is not None)]
+    front["tags"] = ["dcnr"] if lora is None else ["dcnr", "lora"]
     kind = "A LoRA adapter for `peft`" if library == "peft" else "A model for `transformers`"
     lines = ["---", yaml.safe_dump(front, sort_keys=False).rstrip(), "---", ""]
     lines += [f"# {code_span(provenance.name or 'model')}", "", f"{kind}, {_SIGNATURE}", ""]

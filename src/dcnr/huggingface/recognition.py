@@ -147,12 +147,15 @@ def _delta(settings: Settings, convolution: Settings) -> DeltaSpec:
 
 
 def _experts(settings: Settings, *, beside_dense: bool) -> ExpertsSpec:
+    dense = ""
+    if beside_dense:
+        dense = "parallel" if flag(settings, "expert_scales") else "shared"
     return ExpertsSpec(
         count=integer(settings, "num_experts"),
         top_k=integer(settings, "top_k"),
         hidden=integer(settings, "hidden_dim"),
         normalize=flag(settings, "normalize"),
-        dense="" if not beside_dense else "parallel" if flag(settings, "expert_scales") else "shared",
+        dense=dense,
     )
 
 

@@ -144,13 +144,13 @@ def tensors_in(path: Path) -> dict[str, FileTensor]:
             f"{path}: found an incomplete or damaged file ({error}), expected safetensors: fetch it again"
         ) from error
     header.pop("__metadata__", None)
-    return {
-        name: FileTensor(
+    tensors = {}
+    for name, entry in header.items():
+        first, end = entry["data_offsets"]
+        tensors[name] = FileTensor(
             path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=start + first, size_bytes=end - first
         )
-        for name, entry in header.items()
-        for first, end in [entry["data_offsets"]]
-    }
+    return tensors
 
 
 # --- writing -----------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from dcnr.huggingface.fields import THETA, ConfigFields, one_of, positive, refus
 from dcnr.huggingface.gguf.layout import (
     KEYS,
     ROPE_FACTORS,
+    epsilon_key,
     frequencies,
     has_usual_kv_sources,
     own_keys,
@@ -59,13 +60,13 @@ def family_in(metadata: Mapping[str, Any]) -> Family:
             return family
     known = one_of(dict.fromkeys(family.gguf for family in FAMILIES.values()))
     part = unsupported_part(_MODEL_TYPES.get(str(architecture), str(architecture)))
-    reason = f"{part} are not supported, so " * bool(part)
+    reason = f"{part} are not supported, so " if part else ""
     raise refusal("general.architecture", architecture, f"{known}: {reason}no variant of this model can be imported")
 
 
 def config_fields(family: Family, header: Header) -> ConfigFields:
     """Returns the config that a file's metadata amounts to. Its errors have the names of the file's keys."""
-    keys = KEYS | own_keys(family) | {family.eps: f"attention.layer_norm{'_rms' * (family.norm == 'rmsnorm')}_epsilon"}
+    keys = KEYS | own_keys(family) | {family.eps: epsilon_key(family.norm)}
     own, embedding = _own(family, header), header.tensors.get("token_embd.weight")
     values = {field: _uniform(own.get(key)) for field, key in keys.items()}
     values |= {
@@ -78,7 +79,8 @@ def config_fields(family: Family, header: Header) -> ConfigFields:
         keys |= {field: f"attention.{field}" for field in ("sliding_window", "sliding_window_pattern")}
         values |= {"sliding_window": own.get("attention.sliding_window") or None, "query_pre_attn_scalar": None}
         values["rope_local_base_freq"] = own.get("rope.freq_base_swa", THETA)
-        if isinstance(pattern := own.get("attention.sliding_window_pattern"), list):
+        pattern = own.get("attention.sliding_window_pattern")
+        if isinstance(pattern, list):
             values["layer_types"] = [SLIDING if local else FULL for local in pattern]
         elif pattern is not None:
             values["sliding_window_pattern"] = pattern
@@ -97,7 +99,8 @@ def config_fields(family: Family, header: Header) -> ConfigFields:
             rotated, size = own.get("rope.dimension_count"), values["head_dim"]
             values["partial_rotary_factor"] = rotated / size if type(rotated) is type(size) is int and size else 1
             values["full_attention_interval"] = own.get("full_attention_interval", 4)
-            if isinstance(recurrent := own.get("attention.recurrent_layers"), list):
+            recurrent = own.get("attention.recurrent_layers")
+            if isinstance(recurrent, list):
                 values["layer_types"] = ["linear_attention" if linear else FULL for linear in recurrent]
         case "gemma4":
             values |= _gemma4(values, own, header)
@@ -161,7 +164,7 @@ def read_decoder(family: Family, fields: ConfigFields, header: Header) -> Decode
     rotated = (last.rope.dim if last.rope else 0) or last.head_dim
     fixed |= {"rope.dimension_count": rotated, "rope.dimension_count_swa": spec.head_dim}
     fixed["attention.value_length"] = last.head_dim
-    if family.gguf == "granite":  # There it is the switch for RoPE.
+    if family.gguf == "granite":  # In Granite, this key is the switch for RoPE.
         fixed["rope.scaling.finetuned"] = True
     for key, value in fixed.items():
         if own.get(key, value) != value:

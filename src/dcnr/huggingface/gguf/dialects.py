@@ -21,7 +21,8 @@ _OLLAMA_MISTRAL3 = {
 }
 _OLLAMA_GEMMA3 = {"gemma3.rope.global.freq_base", "gemma3.rope.local.freq_base", "gemma3.mm.tokens_per_image"}
 _GEMMA3_EPSILON = "gemma3.attention.layer_norm_rms_epsilon"
-_GEMMA3_1B_BLOCKS, _GEMMA3_LONG_CONTEXT = 26, 131_072
+_GEMMA3_1B_BLOCKS = 26
+_GEMMA3_LONG_CONTEXT = 131_072
 _MIGRATED_TEMPLATE = "raise_exception('System role not supported')"
 """Part of the template that Ollama writes into a Gemma 3 file when it migrates it. It is Gemma 2's, and refuses system messages."""
 _PRE_TOKENIZERS = {
@@ -62,15 +63,16 @@ def text_model(header: Header) -> Header:
             if _OLLAMA_GEMMA3 & metadata.keys() or _GEMMA3_EPSILON not in metadata or tensors != header.tensors:
                 metadata = _ollama_gemma3(metadata, tensors)
             # A file that Ollama has migrated has none of these signs.
-            if blocks == _GEMMA3_1B_BLOCKS:  # Its file has a cap that neither it nor Ollama uses.
+            if blocks == _GEMMA3_1B_BLOCKS:  # This file has a soft cap that neither the model nor Ollama uses.
                 metadata.pop("gemma3.final_logit_softcapping", None)
             if _MIGRATED_TEMPLATE in str(metadata.get("tokenizer.chat_template")):
                 del metadata["tokenizer.chat_template"]
-        case "qwen35" | "qwen35moe" if isinstance(
-            heads := metadata.get(key := f"{architecture}.attention.head_count_kv"), list
-        ):
-            metadata[f"{architecture}.attention.recurrent_layers"] = [not count for count in heads]
-            metadata[key] = [count for count in heads if count]
+        case "qwen35" | "qwen35moe":
+            key = f"{architecture}.attention.head_count_kv"
+            heads = metadata.get(key)
+            if isinstance(heads, list):  # A block without KV heads is recurrent.
+                metadata[f"{architecture}.attention.recurrent_layers"] = [not count for count in heads]
+                metadata[key] = [count for count in heads if count]
         case "mistral3":  # Ollama writes zeros and empty strings for what a model lacks.
             given = ((key, value) for key, value in metadata.items() if value or ".rope.scaling." not in key)
             metadata = {_OLLAMA_MISTRAL3.get(key, key): value for key, value in given}
@@ -112,7 +114,7 @@ def unmerged(tensors: Mapping[str, GgufTensor], shapes: Mapping[str, tuple[int, 
     for name, tensor in tensors.items():
         kind = "".join(name.split(".")[2:3])
         parts = [name.replace(kind, part) for part in _MERGED.get(kind, ())]
-        axis = int(len(tensor.shape) == 3)  # The first axis is then that of the experts.
+        axis = 1 if len(tensor.shape) == 3 else 0  # The first of three axes is that of the experts.
         sizes = [shapes[part][axis] for part in parts if len(shapes.get(part, ())) == len(tensor.shape)]
         if len(sizes) == len(parts) and sum(sizes) == tensor.shape[axis] and tensors.keys().isdisjoint(parts):
             for number, part in enumerate(parts):

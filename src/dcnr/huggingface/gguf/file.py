@@ -52,7 +52,8 @@ class GgufModel:
     """A model as llama.cpp computes it. ``dtype``: ``f16`` or ``q8_0``. Raises :class:`InvalidNetwork` if llama.cpp cannot compute it."""
 
     def __init__(self, network: Network, dtype: str) -> None:
-        self._network, self._match = network, (match := match_family(network, b""))
+        match = match_family(network, b"")
+        self._network, self._match = network, match
         self.architecture = match.family.gguf
         self.remarks: list[str] = []
         """Differences from DCNR that the user should know."""

@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.errors import InvalidNetwork
 from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, usual_scale
 from dcnr.huggingface.family import SLIDING, Family, layer_kinds
-from dcnr.huggingface.gguf.layout import has_usual_kv_sources, own_keys, score_size
+from dcnr.huggingface.gguf.layout import epsilon_key, has_usual_kv_sources, own_keys, score_size
 
 Metadata = dict[str, Any]
 """Key-value pairs of a GGUF header."""
@@ -48,7 +48,8 @@ def checked(name: str, spec: DecoderSpec, remarks: list[str]) -> DecoderSpec:
         raise refusal("other layer_types", "a sliding and a full block before those that share their KV caches")
     if name == "starcoder2":  # llama.cpp needs these biases. Missing ones are written as zeros.
         spec = replace(spec, qkv_bias=True, out_bias=True, feed_forward_bias=True)
-    if name in ("gemma3", "gemma4") or (shorter := spec.within(1)).positions == spec.positions:
+    shorter = spec.within(1)
+    if name in ("gemma3", "gemma4") or shorter.positions == spec.positions:
         return spec
     remarks.append(
         f"the context length is {shorter.positions:,} instead of {spec.positions:,}, because llama.cpp has no sliding window "
@@ -75,12 +76,15 @@ def hyperparameters(family: Family, spec: DecoderSpec) -> Metadata:
         "attention.head_count": spec.heads,
         "attention.head_count_kv": _by_block([layer.kv_heads for layer in spec.layers]),
         **dict.fromkeys(("attention.key_length", "attention.value_length"), last.head_dim),
-        f"attention.layer_norm{'_rms' * (spec.norm == 'rmsnorm')}_epsilon": float(spec.eps),
+        epsilon_key(spec.norm): float(spec.eps),
     }
     own = {key: config.get(family.names.get(field, field)) for field, key in own_keys(family).items()}
     values |= {key: value for key, value in own.items() if value is not None}
     rotary = [layer for layer in spec.layers if layer.rope]
-    if not rotary or (rope := last.rope if architecture == "gemma4" else layer_kinds(rotary)[0].rope) is None:
+    if not rotary:
+        return values
+    rope = last.rope if architecture == "gemma4" else layer_kinds(rotary)[0].rope
+    if rope is None:
         return values
     values |= {"rope.dimension_count": rope.dim or last.head_dim, "rope.freq_base": float(rope.theta)}
     if (rope.kind == "llama3" and architecture != "llama") or (
@@ -124,7 +128,8 @@ def _local_attention(spec: DecoderSpec, local: LayerSpec) -> Metadata:
 
 def _gemma3(spec: DecoderSpec) -> Metadata:
     _, local = layer_kinds(spec.layers)
-    if local is None or (period := _period([layer != local for layer in spec.layers])) < 2:
+    period = _period([layer != local for layer in spec.layers])
+    if local is None or period < 2:
         raise refusal("other layer_types", "sliding windows, and full attention in every n-th block")
     values = _local_attention(spec, local)
     values["rope.local.freq_base"] = values["rope.freq_base_swa"]  # For Ollama.

@@ -100,6 +100,11 @@ def own_keys(family: Family) -> dict[str, str]:
     return {field: key for field, key in _OWN_KEYS.items() if field in family.defaults}
 
 
+def epsilon_key(norm: str) -> str:
+    """Returns the key of the epsilon of a model whose norms have the node type ``norm``."""
+    return "attention.layer_norm_rms_epsilon" if norm == "rmsnorm" else "attention.layer_norm_epsilon"
+
+
 def _layout(family: Family) -> Layout:
     return Layout(tensors=_NAMES | _OWN_NAMES.get(family.gguf, {}), experts="stacked", llama_cpp=True)
 

@@ -25,7 +25,8 @@ def render_probes(template: str, named: Mapping[str, str]) -> list[str | UsageEr
     """Returns the prompt of each probe, or the template's refusal. The first is a single question. ``named``: ``bos_token`` and others."""
 
     def messages(system: bool, turns: Sequence[str]) -> list[dict[str, str]]:
-        pairs = [*[("system", _SYSTEM)] * system, *zip(["user", "assistant"] * len(turns), turns, strict=False)]
+        pairs = [("system", _SYSTEM)] if system else []
+        pairs += zip(["user", "assistant"] * len(turns), turns, strict=False)
         return [{"role": role, "content": content} for role, content in pairs]
 
     async def render() -> list[str | UsageError]:

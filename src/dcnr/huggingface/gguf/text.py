@@ -98,10 +98,8 @@ class GgufText:
         if prefix and not add_bos:
             self.remarks.append(f"begin prompts outside of chats with {words[begin]}: the chat template has none")
         space = self._space(scheme, template, probes, [token["content"] for token in document["added_tokens"]])
-        self._probes = [
-            probe if isinstance(probe, UsageError) else space + probe.removeprefix(words[begin] * add_bos)
-            for probe in probes
-        ]
+        bos = words[begin] if add_bos else ""
+        self._probes = [probe if isinstance(probe, UsageError) else space + probe.removeprefix(bos) for probe in probes]
         values |= {
             "add_bos_token": add_bos,
             "add_eos_token": False,
@@ -149,8 +147,11 @@ class GgufText:
             words[number] = word
             types[number] = TokenType.BYTE if found in _SENTENCEPIECE and word in BYTES else TokenType.NORMAL
         scheme = _SENTENCEPIECE.get(found, "never")
+        unsupported = ["lstrip", "rstrip", "single_word"]
+        if scheme == "prepend":
+            unsupported.append("normalized")
         for token in document["added_tokens"]:
-            for flag in ("lstrip", "rstrip", "single_word", *["normalized"] * (scheme == "prepend")):
+            for flag in unsupported:
                 if token[flag]:
                     raise refusal(f"the added token {token['content']!r} with {flag}", "one without")
             if token["special"] and token["content"] not in GEMMA4_MARKUP:

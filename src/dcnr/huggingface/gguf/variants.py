@@ -10,6 +10,7 @@ from dcnr.errors import InvalidData, UnknownName
 LATEST = "latest"
 """The tag that means the default variant, as in Ollama."""
 DEFAULT = "Q4_K_M"
+_DEFAULT_BITS = 4
 _NEAREST_FIRST = (
     *(DEFAULT, "Q4_K", "Q4_K_L", "Q4_K_XL", "Q4_K_S", "IQ4_XS", "IQ4_NL", "Q4_0", "Q4_1"),
     *("Q5_K_S", "Q5_K_M", "Q6_K", "Q8_0", "BF16", "F16"),
@@ -34,7 +35,8 @@ def stem_of(file: str) -> str:
 
 def variant_of(file: str) -> str:
     """Returns the variant that a file's path names, in upper case, or else the stem of its name."""
-    return str([stem_of(file), *_VARIANT.findall(file.upper())][-1])
+    named: list[str] = _VARIANT.findall(file.upper())
+    return named[-1] if named else stem_of(file)
 
 
 def parts_of(file: str) -> list[str]:
@@ -68,7 +70,7 @@ def _distance(variant: str) -> tuple[int, ...]:
         return (1,)
     plain, bits = variant.removeprefix("UD-"), int(re.findall(r"\d+", variant)[0])
     place = _NEAREST_FIRST.index(plain) if plain in _NEAREST_FIRST else len(_NEAREST_FIRST)
-    return 0 if is_importable(variant) else 2, abs(bits - 4), place, variant != plain
+    return 0 if is_importable(variant) else 2, abs(bits - _DEFAULT_BITS), place, variant != plain
 
 
 def choice_remarks(where: str, variants: Sequence[str]) -> tuple[str, ...]:
@@ -93,14 +95,16 @@ def choose(where: str, files: Collection[str], tag: str = LATEST) -> list[str]:
     matches += [file for variant in wanted for file in models if variant_of(file) == variant]
     if tag.lower() == LATEST:
         matches += models
-    if not matches and not models and (companions := sorted(filter(is_gguf_name, files))):
+    companions = sorted(filter(is_gguf_name, files))
+    if companions and not matches and not models:
         raise UnknownName(
             f"{where}: found only GGUF files such as {companions[0]}, whose name means a draft model, a vision projector or an "
             "importance matrix: add the file of the model itself, or name a file if it is a complete model"
         )
     if not matches:
         known = ", ".join(sorted(variants_of(files)))
-        raise UnknownName(f"{where} has no GGUF file" + f" {tag}, but these variants: {known}" * bool(known))
+        others = f" {tag}, but these variants: {known}" if known else ""
+        raise UnknownName(f"{where} has no GGUF file{others}")
     parts = parts_of(matches[0])
     if missing := set(parts).difference(files):
         raise InvalidData(f"{where}: found no {min(missing)}, expected all {len(parts)} parts of the split file")
