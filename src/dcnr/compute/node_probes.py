@@ -57,7 +57,10 @@ def run_example(kind: NodeType, example: Example, precision: str, drawn: Draw) -
 
 def require_probe(kind: NodeType) -> None:
     """Raises :class:`ComputeError` if this process has the portable kernels, and its libraries compute other bits for the type's probe."""
-    if kind.probe is not None and portable.revision() and (found := probe_digest(kind.name)) != kind.probe.digest:
+    if kind.probe is None or not portable.revision():
+        return
+    found = probe_digest(kind.name)
+    if found != kind.probe.digest:
         raise ComputeError(
             f"the portable probe of node type {kind.name!r} gave {found} with torch {torch.__version__}, expected "
             f"{kind.probe.digest}: install the versions of torch and numpy that the other PNodes have"

@@ -21,9 +21,14 @@ from dcnr.model.node_type import ParameterSpec
 from dcnr.training.recipe import Optimizer
 
 _NEWTON_SCHULZ: Final = 3.4445, -4.7750, 2.0315
+"""Coefficients of the quintic iteration with which Muon orthogonalizes an update."""
 _NEWTON_SCHULZ_ROUNDS: Final = 5
 _GRID: Final = 1 << 23
 """Muon multiplies matrices of multiples of 1 / this. All partial sums are below 2**7, so float64 holds them exactly in any order."""
+_MUON_EPS: Final = 1e-7
+"""Lower bound of the norm by which Muon divides an update."""
+_ADAMW_RMS: Final = 0.2
+"""Typical RMS of an AdamW update. Muon's is scaled to it, as by torch's ``match_rms_adamw``."""
 
 
 def empty(shape: tuple[int, ...], dtype: str) -> Array:
@@ -120,12 +125,14 @@ def _muon(gradient: Array, state: dict[str, Array], rate: float, rule: UpdateRul
     buffer = state["momentum_buffer"]
     buffer += (gradient - buffer) * (1.0 - rule.momentum)
     update = gradient + (buffer - gradient) * rule.momentum
-    tall, (a, b, c) = len(update) > update.shape[1], _NEWTON_SCHULZ
-    x = _on_grid((update.T if tall else update).astype(np.float64) / max(math.sqrt(sum_of_squares([update])), 1e-7))
+    tall = len(update) > update.shape[1]
+    a, b, c = _NEWTON_SCHULZ
+    norm = max(math.sqrt(sum_of_squares([update])), _MUON_EPS)
+    x = _on_grid((update.T if tall else update).astype(np.float64) / norm)
     for _ in range(_NEWTON_SCHULZ_ROUNDS):
         gram = _on_grid(x @ x.T)
         x = _on_grid(a * x + _on_grid(b * gram + c * (gram @ gram)) @ x)
-    return (x.T if tall else x).astype(np.float32) * (rate * 0.2 * math.sqrt(max(update.shape)))
+    return (x.T if tall else x).astype(np.float32) * (rate * _ADAMW_RMS * math.sqrt(max(update.shape)))
 
 
 def _on_grid(values: Array) -> Array:

@@ -16,7 +16,20 @@ import numpy as np
 
 from dcnr.kernels.arithmetic import look_up, widen
 from dcnr.kernels.binding import NDArray
-from dcnr.kernels.language import F16, F32, I8, I16, I32, Array, Index, Value, concatenate, prefetch, target
+from dcnr.kernels.language import (
+    CACHE_LINE_BYTES,
+    F16,
+    F32,
+    I8,
+    I16,
+    I32,
+    Array,
+    Index,
+    Value,
+    concatenate,
+    prefetch,
+    target,
+)
 from dcnr.kernels.linear import PLANES
 from dcnr.model.gguf_blocks import Blocks
 from dcnr.model.tensor_types import TensorType
@@ -32,7 +45,7 @@ _WORD_BITS: Final = 16
 def _section_ends(kind: TensorType) -> tuple[int, int]:
     """Returns the offsets in a packed block at which its codes and its subscales end."""
     codes_end = ROWS * kind.block * kind.bits // 8
-    return codes_end, codes_end + ROWS * kind.subscales * (1 + kind.has_offset)
+    return codes_end, codes_end + ROWS * kind.subscales * kind.coefficients
 
 
 def pack_blocks(blocks: Blocks, kind: TensorType, into: NDArray) -> None:
@@ -117,7 +130,7 @@ class PackedBlock:
     def prefetch(self, first_byte: Index, size_bytes: int) -> None:
         """Prefetches a range of bytes in each plane, counted from the block's beginning."""
         for plane in range(PLANES):
-            for offset in range(0, size_bytes, 64):
+            for offset in range(0, size_bytes, CACHE_LINE_BYTES):
                 prefetch(self.weights[plane, self.panel, self.index].address(first_byte + offset))
 
     def _load(

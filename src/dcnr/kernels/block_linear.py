@@ -42,7 +42,9 @@ from dcnr.model.weight_formats import PANEL
 
 SPAN: Final = 256
 """Number of inputs that are unpacked together: the largest block."""
-SUMS: Final = SPAN // 16 + SPAN // CHUNK
+_SMALL_GROUP: Final = 16
+"""Number of weights that share a subscale in Q6_K. In all other types, a whole chunk does."""
+SUMS: Final = SPAN // _SMALL_GROUP + SPAN // CHUNK
 """Number of sums of a span's activations: one for every 16, and then one for every 32."""
 _TOKENS: Final = 264
 """Number of tokens that use a tile before it is made again. It does not influence the result."""
@@ -78,8 +80,9 @@ def quantize(first: Value, end: Value, x: Array, y: Array, sums: Array, scales: 
             span, chunk = at // SPAN, at % SPAN // CHUNK
             rounded = to_int16(source.load(at, CHUNK) * factor)
             y[span, row].store(chunk * CHUNK, rounded)
-            low, high = (fold(rounded.pick(range(half, half + 16)).cast("sext", I32)) for half in (0, 16))
-            for index, total in ((2 * chunk, low), (2 * chunk + 1, high), (SPAN // 16 + chunk, low + high)):
+            halves = range(_SMALL_GROUP), range(_SMALL_GROUP, CHUNK)
+            low, high = (fold(rounded.pick(half).cast("sext", I32)) for half in halves)
+            for index, total in ((2 * chunk, low), (2 * chunk + 1, high), (SPAN // _SMALL_GROUP + chunk, low + high)):
                 sums[span, row].store(index, total.cast("sitofp", F32))
 
 
@@ -176,8 +179,9 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
                     word = row_word(row, step)
                     for part, register in zip(levels, row_sums, strict=True):
                         register.add(part, word)
-            for register in chain(*sums) if bits else ():
-                register.shift_down(4)
+            if bits:
+                for register in chain(*sums):
+                    register.shift_down(4)
         for result, row_sums in zip(results, sums, strict=True):
             result += (register.totals() for register in row_sums)
     return [concatenate(result) for result in results]
@@ -186,11 +190,9 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
 def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
     """Adds the products of several tokens with the ``count`` blocks of a span to ``totals``, through a tile of int16 weights."""
     kind, rows, height = first.kind, x.size(0), most_rows()
-    per_span, rounds, fields = (
-        SPAN // kind.block,
-        kind.block // (2 * PLANES),
-        1 + kind.has_offset * (1 + kind.subscales),
-    )
+    per_span = SPAN // kind.block
+    rounds = kind.block // (2 * PLANES)
+    fields = 2 + kind.subscales if kind.has_offset else 1  # As many as `_factors` returns.
     tile, factors = scratch(I16, per_span, PLANES, rounds, 2 * PANEL), scratch(F32, per_span, fields, PANEL)
     for index in loop(0, count):
         block = replace(first, index=first.index + index)
@@ -237,7 +239,8 @@ def _factors(block: PackedBlock) -> list[Value]:
 
 def _sum_of(kind: TensorType, sums: Array, index: Value, group: Index) -> Value:
     """Returns the sum of the activations that meet a group of block number ``index`` of a span."""
-    return sums.load((0 if kind.group == 16 else SPAN // 16) + index * (kind.block // kind.group) + group)
+    first = 0 if kind.group == _SMALL_GROUP else SPAN // _SMALL_GROUP
+    return sums.load(first + index * (kind.block // kind.group) + group)
 
 
 def _add_block(

@@ -21,7 +21,7 @@ KEY_BIAS, _LEAST_UPDATE = 1e-10, 1e-15
 """What is added to keys, and what replaces smaller updates. So each token adds a little to every element of a state, which would
 otherwise decay to subnormal numbers, on which many CPUs are a hundred times slower. Flushing it would slow down the inner loop."""
 _LEAST_DECAY: Final = 1e-9
-"""A smaller factor of the state becomes 0, for the same reason."""
+"""A decay factor below this becomes 0, so that the state gets no subnormal numbers."""
 _KEYS, _VALUES = "f32[rows, key_heads, key_dim]", "f32[rows, heads, value_dim]"
 _GATES, _PARTS, _LOCATIONS = f"f32[rows, {GATES}, heads]", "f32[rows, heads, 3, key_dim]", "i64[rows, 2]"
 _Updates = Sequence[tuple[Array, Value]]
@@ -99,7 +99,7 @@ def convolve(
 def gate(
     first: Value, end: Value, q: Array, k: Array, a: Array, b: Array, a_log: Array, dt_bias: Array, gates: Array
 ) -> None:
-    """Computes the :data:`GATES` of each token and head. Here and below, ``q`` and ``k`` are normalized."""
+    """Computes the :data:`GATES` of each token and head. As in all kernels of the delta rule, ``q`` and ``k`` are normalized."""
     for row in loop(first, end):
         for at in a.chunks():
             x, rate = a[row].read(at) + dt_bias.read(at), 0.0 - exp(a_log.read(at))

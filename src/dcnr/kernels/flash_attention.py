@@ -36,6 +36,7 @@ from dcnr.model.int8_base import LARGEST_HEAD
 _CHUNK: Final = 96
 """Number of positions that are streamed at a time. The online softmax depends on it."""
 _TYPICAL_LENGTH: Final = 256
+"""Sequence length that the kernels' cost estimate assumes."""
 _LOWEST: Final = -3e38
 """The maximum of no scores. It is finite, so that a chunk that lies outside a query's window gives no NaN."""
 

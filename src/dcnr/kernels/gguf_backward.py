@@ -9,7 +9,7 @@ from functools import cache
 from dcnr.kernels.arithmetic import at_least, at_most, magnitude, widen
 from dcnr.kernels.binding import Kernel, kernel
 from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock
-from dcnr.kernels.language import F32, I32, Array, Index, Value, Variable, loop, zeros
+from dcnr.kernels.language import CACHE_LINE_BYTES, F32, I32, Array, Index, Value, Variable, loop, zeros
 from dcnr.kernels.linear import BLOCK, PLANES
 from dcnr.kernels.linear_backward import GRADIENTS, Int8Tiles, cost, covers, multiply
 from dcnr.model.tensor_types import TensorType
@@ -46,11 +46,12 @@ class _BlockTiles:
     def prefetch(self, group: Value, panel: Value) -> None:
         kind, (block, inside) = self.kind, self._block(panel, group * GROUP)
         input_bytes, size_bytes = ROWS * kind.bits // 8, ROWS * kind.packed_block_bytes
+        overhang = CACHE_LINE_BYTES - 1  # An unaligned range reaches into one more cache line.
         if kind.subscales:
             block.prefetch(inside * input_bytes, GROUP * input_bytes + 1)
-            block.prefetch(kind.block * input_bytes, size_bytes - kind.block * input_bytes + 63)
+            block.prefetch(kind.block * input_bytes, size_bytes - kind.block * input_bytes + overhang)
         else:
-            block.prefetch(0, GROUP // kind.block * size_bytes + 63)
+            block.prefetch(0, GROUP // kind.block * size_bytes + overhang)
 
     def _block(self, panel: Value, at: Value) -> tuple[PackedBlock, Value]:
         """Returns the block of input ``at`` and the input's index in it. Beyond the matrix, where results are dropped, it is the last one."""

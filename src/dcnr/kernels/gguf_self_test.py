@@ -55,8 +55,11 @@ class KernelCalls:
 def why_wrong(tensor_types: Iterable[str], target: Target, *, training: bool) -> str:
     """Returns which known-answer test of these types fails on this machine; '' = none."""
     for name in tensor_types:
-        for backward in (False, True)[: 1 + training]:
-            if (digest := known_answer(name, target, backward)) != (expected := KNOWN_ANSWERS[name][backward]):
+        for backward, expected in zip((False, True), KNOWN_ANSWERS[name], strict=True):
+            if backward and not training:
+                continue
+            digest = known_answer(name, target, backward)
+            if digest != expected:
                 return (
                     f"their known-answer test of {name} gave {digest} on this CPU ({target.cpu}), expected {expected}"
                 )

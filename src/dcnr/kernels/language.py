@@ -23,6 +23,7 @@ I8, I16, I32, I64, F16, BF16, F32, F64 = "i8", "i16", "i32", "i64", "half", "bfl
 BYTES: Final = {I8: 1, I16: 2, I32: 4, I64: 8, F16: 2, BF16: 2, F32: 4, F64: 8}
 LANES: Final = 32
 """Lanes of the vectors in which kernels are written, on every CPU. LLVM splits them into registers, which changes no result."""
+CACHE_LINE_BYTES: Final = 64
 SCRATCH_BYTES: Final = 3 << 20
 """Size of each thread's memory for :func:`sized_scratch`. The stack is no place for it: on Windows, Python's has 2 MB."""
 

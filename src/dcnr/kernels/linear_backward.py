@@ -16,6 +16,7 @@ from dcnr.kernels.binding import Sizes, blocks, kernel
 from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, step_bytes
 from dcnr.kernels.language import (
     BYTES,
+    CACHE_LINE_BYTES,
     F32,
     I16,
     I32,
@@ -128,7 +129,7 @@ class Int8Tiles:
         for half in (0, PANEL // 2):
             prefetch(self.scales[panel, group].address(half))
         for plane in range(PLANES):
-            for at in range(0, BLOCK, 64 // BYTES[self.weights.kind]):
+            for at in range(0, BLOCK, CACHE_LINE_BYTES // BYTES[self.weights.kind]):
                 prefetch(self.weights[plane, panel, group].address(at))
 
 

@@ -53,8 +53,10 @@ def stored_rows(parts: Sequence[Parameter], first: int, end: int | None) -> NDAr
     """Returns rows of the concatenated ``parts``, in their dtype."""
     found, start = [], 0
     for part in parts:
-        low, high = max(first - start, 0), part.shape[0] if end is None else min(end - start, part.shape[0])
-        found += [part[low:high]] if low < high else []
+        low = max(first - start, 0)
+        high = part.shape[0] if end is None else min(end - start, part.shape[0])
+        if low < high:
+            found.append(part[low:high])
         start += part.shape[0]
     return np.concatenate(found)
 

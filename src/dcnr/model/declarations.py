@@ -41,9 +41,9 @@ class LoRASite:
     shapes: Mapping[str, tuple[int, ...]]
     """Shapes of the VNode's own two-dimensional parameters, by name."""
     readers: frozenset[str]
-    """Node types of the VNodes that read its first output."""
+    """Node types of the VNodes that read this VNode's first output."""
     routes: bool = False
-    """Whether that output is the router logits of an ``experts`` VNode."""
+    """Whether this VNode's first output is the router logits of an ``experts`` VNode."""
 
 
 @dataclass(frozen=True, slots=True)

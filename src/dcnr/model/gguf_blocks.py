@@ -28,7 +28,7 @@ def decode(data: Array, kind: TensorType) -> Blocks:
     """Splits bytes, as uint8, into the fields of their blocks."""
     data = data.reshape(-1, kind.block_bytes)
     codes: Array
-    rest, subscales = data[:, 2 * (1 + kind.has_offset) :], data[:, :0]
+    rest, subscales = data[:, 2 * kind.coefficients :], data[:, :0]
     match kind.name:
         case "Q8_0":
             codes = rest ^ 128
@@ -56,7 +56,7 @@ def decode(data: Array, kind: TensorType) -> Blocks:
 
 def scales_of(data: Array, kind: TensorType) -> Array:
     """Returns the scale and any offset of each block in ``data``, as fp16 [blocks, 1 or 2]."""
-    fields = data.reshape(-1, kind.block_bytes)[:, kind.scale_at : kind.scale_at + 2 * (1 + kind.has_offset)]
+    fields = data.reshape(-1, kind.block_bytes)[:, kind.scale_at : kind.scale_at + 2 * kind.coefficients]
     return np.ascontiguousarray(fields).view("<f2")
 
 

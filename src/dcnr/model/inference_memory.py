@@ -20,7 +20,7 @@ KV_SLOTS = 2 * LIMITS.max_num_seqs
 TOKENS_PER_SLOT = 1024
 """Tokens of KV cache for which a model with state per sequence gets a slot. In Qwen3.5, they take a little less memory than its state."""
 ALL_SLOTS_TOKENS = 5 * LIMITS.max_num_seqs // 2 * TOKENS_PER_SLOT
-"""Tokens of KV cache with which such a model has the slots for a full batch and its snapshots."""
+"""Tokens of KV cache with which a model with state per sequence has the slots for a full batch and its snapshots."""
 _LEAST_SLOTS = 5
 """Slots for two sequences and three snapshots."""
 

@@ -19,12 +19,12 @@ NO_KERNELS = "the native kernels cannot train on int8 weights"
 
 
 INT8_CLASS: Final = "431a193dd88c6a53a8239d2344d8c9a717214946327fb458f698474292302d19"
-"""The numeric class of every CPU in such a session: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
+"""The numeric class of every CPU in a session on an int8 base: the digest of its known-answer test. Logs and evidence name it, so it never changes."""
 FUSED_HEAD: Final = "tied_lm_head_ce"
 LARGEST_HEAD: Final = 4096
 """Bound on the size of an attention head, at which a block of the attention kernels takes 2 MiB of the thread's scratch memory."""
 _WIDEST_EXPERT: Final = 8192
-"""Bound on ``dim`` and ``hidden_dim`` of experts, at which the quantized gradients of their backward pass take as much."""
+"""Bound on ``dim`` and ``hidden_dim`` of experts, at which the quantized gradients of their backward pass take 2 MiB of scratch memory."""
 
 
 def why_no_int8_base(network: Network) -> str:
@@ -35,7 +35,8 @@ def why_no_int8_base(network: Network) -> str:
     loss = network.vnodes[definition.costs[0].node_id]
     if loss.node.type != FUSED_HEAD and loss.settings.get("cost_function") != "ce_logits":
         return f"the loss {loss.node.id!r} is not a cross entropy of logits"
-    (target,), inputs = network.cost_targets(), {(entry.name, entry.dtype, entry.shape) for entry in definition.inputs}
+    (target,) = network.cost_targets()
+    inputs = {(entry.name, entry.dtype, entry.shape) for entry in definition.inputs}
     if len(target.shape) != 1 or inputs != {(definition.inputs[0].name, "int64", target.shape)}:
         return "the model does not predict a sequence of tokens from one"
     needed, others = network.upstream([loss.node.id]), {loss.node.id, *network.adapter_vnodes}
@@ -53,11 +54,13 @@ def _why_no_backward(info: VNodeInfo) -> str:
     dtypes = {spec.dtype for spec in info.outputs} | {spec.dtype for spec in info.parameters}
     if other := dtypes - {"float32"}:
         return f"computes in {min(other)}, and the kernels in float32"
-    if isinstance(size := info.settings.get("head_dim"), int) and size > LARGEST_HEAD:
+    size = info.settings.get("head_dim")
+    if isinstance(size, int) and size > LARGEST_HEAD:
         return f"has heads of size {size}, and the kernels take at most {LARGEST_HEAD}"
-    widths = [integer(info.settings, key) for key in ("dim", "hidden_dim")] if info.node.type == "experts" else [0]
-    if max(widths) > _WIDEST_EXPERT:
-        return f"has experts of width {max(widths)}, and the kernels take at most {_WIDEST_EXPERT}"
+    if info.node.type == "experts":
+        width = max(integer(info.settings, "dim"), integer(info.settings, "hidden_dim"))
+        if width > _WIDEST_EXPERT:
+            return f"has experts of width {width}, and the kernels take at most {_WIDEST_EXPERT}"
     return why_mixes_positions(info)
 
 

@@ -16,6 +16,8 @@ WORKER_BYTES: Final = 140 << 20
 """Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans (measured: 125 to 170 MiB)."""
 LOGITS_ROWS: Final = 128
 """Number of positions whose logits exist at a time."""
+_LOGIT_BYTES: Final = 6
+"""Size of a float32 logit and its int16 gradient."""
 
 
 def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> int:
@@ -49,7 +51,7 @@ def logits_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
     if loss.node.id not in vnodes:
         return 0
     classes = network.vnodes[loss.tied_to].parameters[0].shape[0] if loss.tied_to else loss.inputs[0].shape[-1]
-    return 6 * LOGITS_ROWS * classes
+    return _LOGIT_BYTES * LOGITS_ROWS * classes
 
 
 def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
@@ -58,7 +60,8 @@ def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int,
     largest = max((sum(sizes) + max(sizes) // 2 for sizes in _activations(network, vnodes)), default=0)
     infos = (network.vnodes[vnode] for vnode in vnodes)
     scratch = {CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos}
-    return rows * ((1 + training) * largest + sum(scratch))
+    gradients = largest if training else 0
+    return rows * (largest + gradients + sum(scratch))
 
 
 def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[int]]:
@@ -73,8 +76,6 @@ def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[i
 def _activation_bytes(info: VNodeInfo) -> int:
     """Returns the bytes per example of a VNode's outputs, and of what its layer saves for the backward pass."""
     kind = CATALOGUE[info.node.type]
-    return (
-        0
-        if kind.views
-        else sum(spec.bytes for spec in info.outputs) + kind.saved(info.settings, info.inputs, info.outputs)
-    )
+    if kind.views:
+        return 0
+    return sum(spec.bytes for spec in info.outputs) + kind.saved(info.settings, info.inputs, info.outputs)

@@ -50,6 +50,6 @@ def cleaned(text: str, *, in_strings: bool = False) -> tuple[str, list[Invisible
                     is_space = unicodedata.category(line[position]) in _SPACES
                     problem = f"found {name}: {'replace it by a normal space' if is_space else 'delete it'}"
                     by_line.setdefault(index, Invisible(line=index + 1, column=position + 1, problem=problem))
-                    characters[position] = " " * is_space
+                    characters[position] = " " if is_space else ""
         lines[index] = "".join(characters)
     return "\n".join(lines), list(by_line.values())

@@ -88,7 +88,8 @@ def memory(
                 metric.type == "update_ratio" for metric in network.metrics.get(info.node.id, ())
             )
             widened = sum(p.wide_bytes for p in info.parameters if p.wide_dtype != p.dtype)
-            updating = max(updating, widened + compared * info.parameter_bytes)
+            previous_weights = info.parameter_bytes if compared else 0
+            updating = max(updating, widened + previous_weights)
         else:
             # Without a backward only what leaves is kept; the rest is freed as the task runs.
             kept += _leaving_bytes(network, info, here)
@@ -106,12 +107,16 @@ def memory(
     adapters = weights - _frozen_bytes(network, here)
     # With full activation checkpointing. Memory that is free keeps more (:func:`~dcnr.model.int8_memory.recomputed_bytes`).
     borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
+    checkpoints = 0
+    if training:
+        gradients += _KERNEL_COPIES * adapters
+        checkpoints = checkpoint_bytes(network, here)
     return replace(
         need,
         # The loss has a buffer of its own, which is no part of the workspace.
         weights=packed_bytes(network, here) + (1 + _KERNEL_COPIES) * adapters + logits_bytes(network, here),
-        gradients=gradients + training * _KERNEL_COPIES * adapters,
-        activations=window * rows * (borders + training * checkpoint_bytes(network, here)),
+        gradients=gradients,
+        activations=window * rows * (borders + checkpoints),
         transient=workspace_bytes(network, here, rows=rows, training=training),
     )
 
@@ -152,7 +157,9 @@ def _int8_contributor_bytes(
     need = memory(network, held, rows=rows, window=window, training=True)
     adapters = sum(network.vnodes[vnode].parameter_bytes for vnode in held if vnode not in network.frozen)
     # A sum, the gradients of two microbatches in float32, those that wait for their credit, and with a delay the weights and sum of another step.
-    own = (3 + 2 * delay) * adapters + window * adapters // 4 + WORKER_BYTES * (len(held) == len(network.vnodes))
+    own = (3 + 2 * delay) * adapters + window * adapters // 4
+    if len(held) == len(network.vnodes):
+        own += WORKER_BYTES
     if updates:
         return own + need.activations - need.activations // window
     return own + need.weights + need.gradients + need.activations + need.transient
@@ -161,11 +168,12 @@ def _int8_contributor_bytes(
 def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, momentum: float, delay: int = 0) -> int:
     """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
     infos = [network.vnodes[vnode] for vnode in vnodes if vnode not in network.frozen]
-    return sum(
-        (1 + delay * info.trainable) * info.parameter_bytes
-        + (_optimizer_bytes(info, optimizer, momentum) if info.trainable else 0)
-        for info in infos
-    )
+    total = 0
+    for info in infos:
+        total += info.parameter_bytes
+        if info.trainable:
+            total += delay * info.parameter_bytes + _optimizer_bytes(info, optimizer, momentum)
+    return total
 
 
 def unit_cost(network: Network, unit: Iterable[int]) -> int:
@@ -182,7 +190,7 @@ def training_passes(network: Network, vnode: VNodeId) -> float:
     """Returns the cost of a VNode's forward and backward pass, in forward passes. With an int8 base, that is with full activation
     checkpointing."""
     passes = FROZEN_WORK if (network.vnodes[vnode].tied_to or vnode) in network.frozen else BACKWARD_WORK
-    return passes + network.int8_base * RECOMPUTED_WORK
+    return passes + (RECOMPUTED_WORK if network.int8_base else 0.0)
 
 
 def edge_bytes(network: Network, edge: int) -> int:

@@ -176,7 +176,7 @@ class Network:
     def shown_parameters(self, shown: Callable[[int], str] = "{:,}".format) -> str:
         """Formats the number of parameters, with that of the active ones if they are fewer."""
         count, active = self.parameter_count, self.active_parameter_count
-        return shown(count) + f" ({shown(active)} active)" * (active < count)
+        return f"{shown(count)} ({shown(active)} active)" if active < count else shown(count)
 
     def uses(self, holder: VNodeId) -> tuple[VNodeId, ...]:
         """Returns the VNodes that compute a gradient of ``holder``'s parameters, itself too if it reaches a loss, in summation order."""

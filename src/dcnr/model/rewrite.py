@@ -61,7 +61,10 @@ def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
     """
     run = network
     for name in names:
-        if isinstance(name, str) and (context := name.removeprefix("context:")) != name and context.isdecimal():
+        if not isinstance(name, str):
+            continue
+        kind, _, context = name.partition(":")
+        if kind == "context" and context.isdecimal():
             run = replace(with_context(run, int(context)), rewrites=(*run.rewrites, name))
     try:
         lora = lora_in(names)

@@ -55,11 +55,16 @@ class TensorType:
         return self.block // self.group if self.block > self.group else 0
 
     @property
+    def coefficients(self) -> int:
+        """Number of fp16 values in a block: its scale, and its offset if it has one."""
+        return 2 if self.has_offset else 1
+
+    @property
     def packed_block_bytes(self) -> int:
         """Size of a block as the kernels read it, with a whole byte for each subscale and suboffset."""
         if not self.quantized:
             return self.block_bytes
-        return self.block * self.bits // 8 + (2 + self.subscales) * (1 + self.has_offset)
+        return self.block * self.bits // 8 + (2 + self.subscales) * self.coefficients
 
     def row_bytes(self, width: int) -> int:
         """Returns the stored size of a row of ``width`` weights."""
@@ -107,7 +112,8 @@ def typed(
                 f"config key {TENSOR_TYPES_KEY!r}: found {entry!r:.60}, expected MATRIX=TYPE, at most once for each own matrix "
                 f"({', '.join(possible) or 'there is none'}), with one of {', '.join(TENSOR_TYPES)}"
             )
-        if (width := specs[name].shape[1]) % TENSOR_TYPES[kind].block:
+        width = specs[name].shape[1]
+        if width % TENSOR_TYPES[kind].block:
             raise Mismatch(
                 f"config key {TENSOR_TYPES_KEY!r}: found rows of {width} weights in {name}, expected a multiple of "
                 f"{TENSOR_TYPES[kind].block} for {kind}"

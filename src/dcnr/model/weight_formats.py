@@ -16,6 +16,8 @@ PANEL: Final = 32
 """Number of a matrix's rows that the kernels multiply together. Matrices are padded to whole panels."""
 GROUP: Final = 64
 """Number of a row's weights whose products are summed before they are scaled. With int16 activations, the sum stays below 2**28."""
+_SCALE_BYTES: Final = 4
+"""Size of a float32 scale or offset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,8 +55,8 @@ class WeightFormat:
         elif kind.quantized:
             row_bytes = width // kind.block * kind.packed_block_bytes
         else:
-            row_bytes = -(-width // GROUP) * (GROUP * kind.block_bytes + 4)
-        return (rows + -rows % PANEL) * row_bytes + 8 * width
+            row_bytes = -(-width // GROUP) * (GROUP * kind.block_bytes + _SCALE_BYTES)
+        return (rows + -rows % PANEL) * row_bytes + 2 * _SCALE_BYTES * width
 
 
 WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
@@ -65,7 +67,7 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             packing="grouped",
             weight_dtype="int8",
             activation_dtype="int16",
-            group_bytes=GROUP + 4,
+            group_bytes=GROUP + _SCALE_BYTES,
             feature="int8",
             known_answer="f4a903751bc3",
         ),
@@ -74,7 +76,7 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             packing="grouped",
             weight_dtype="float16",
             activation_dtype="float32",
-            group_bytes=2 * GROUP + 4,
+            group_bytes=2 * GROUP + _SCALE_BYTES,
             known_answer="c1d4f8ee5d71",
         ),
         WeightFormat(
@@ -82,7 +84,7 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             packing="grouped",
             weight_dtype="float32",
             activation_dtype="float32",
-            group_bytes=4 * GROUP + 4,
+            group_bytes=4 * GROUP + _SCALE_BYTES,
             known_answer="4eab95d3a70f",
         ),
         WeightFormat(
@@ -90,7 +92,7 @@ WEIGHT_FORMATS: Final[Mapping[str, WeightFormat]] = {
             packing="gguf",
             weight_dtype="float32",
             activation_dtype="int16",
-            group_bytes=4 * GROUP + 4,
+            group_bytes=4 * GROUP + _SCALE_BYTES,
             feature="gguf",
             known_answer="120057b2d13c",
         ),

@@ -6,14 +6,13 @@ import math
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
 
 from dcnr.inference.compiler import Compiler
 from dcnr.kernels.binding import NDArray, aligned
-
-_CACHE_LINE: Final = 64
+from dcnr.kernels.language import CACHE_LINE_BYTES
 
 
 class Arena:
@@ -25,7 +24,7 @@ class Arena:
 
     def allocate(self, shape: tuple[int, ...], dtype: Any = np.float32) -> NDArray:
         first, size_bytes = self.used_bytes, math.prod(shape) * np.dtype(dtype).itemsize
-        self.used_bytes += size_bytes + -size_bytes % _CACHE_LINE
+        self.used_bytes += size_bytes + -size_bytes % CACHE_LINE_BYTES
         self.peak_bytes = max(self.peak_bytes, self.used_bytes)
         return aligned(shape, dtype) if self._memory is None else np.ndarray(shape, dtype, self._memory, first)
 
@@ -65,7 +64,7 @@ class Arenas:
     activations: Arena = field(default_factory=Arena)
     """The activations of the kernel group that is being computed."""
     gradients: Arena = field(default_factory=Arena)
-    """The gradients within that kernel group."""
+    """The gradients within the kernel group that is being computed."""
     temporaries: Arena = field(default_factory=Arena)
 
 

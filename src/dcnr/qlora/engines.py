@@ -33,7 +33,9 @@ def _tested_engine(threads: int, target_name: str) -> Engine:
 
     def check(network: Network) -> None:
         for family in further_families(network.vnodes.values()):
-            if (found := digest_of(family)[:12]) != (expected := kernel_family(family).training_answer):
+            found = digest_of(family)[:12]
+            expected = kernel_family(family).training_answer
+            if found != expected:
                 raise ComputeError(
                     f"{NO_KERNELS}: the known-answer test of the family {family} gave {found}, expected {expected}"
                 )

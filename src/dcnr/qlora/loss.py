@@ -61,10 +61,13 @@ class Loss:
         """Returns the summed loss of the rows ``x`` divided by ``valid``, and with ``top_k`` the top-1 and top-k hits. ``dx`` gets the
         gradient. Raises :class:`ComputeError` for a target that is no class."""
         trained, classes = np.flatnonzero(targets != self.ignored), self._logits.shape[1]
-        if len(wrong := targets[trained][(targets[trained] < 0) | (targets[trained] >= classes)]):
+        wrong = targets[trained][(targets[trained] < 0) | (targets[trained] >= classes)]
+        if len(wrong):
             problem = f"found the target {wrong[0]}, expected a class from 0 to {classes - 1}"
             raise ComputeError(f"VNode {self._vnode}: {problem}", self._vnode)
-        valid, total, ranks = max(valid, 1), 0.0, list[int]()
+        valid = max(valid, 1)
+        total = 0.0
+        ranks: list[int] = []
         self._factor[0] = self._weight / valid
         if dx is not None:
             dx.fill(0)

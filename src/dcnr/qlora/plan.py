@@ -128,8 +128,9 @@ class Plan:
                 ]
                 self._backwards[info.node.id] = self._add_layer(info, inputs, outputs)
             self.values |= {edge: y for edges, y in zip(slots, outputs, strict=True) for edge in edges}
-            for metric in self._network.metrics.get(info.node.id, ()) if self._training else ():
-                _measure(compiler, metric.name, outputs[min(metric.slot_id, len(outputs) - 1)])
+            if self._training:
+                for metric in self._network.metrics.get(info.node.id, ()):
+                    _measure(compiler, metric.name, outputs[min(metric.slot_id, len(outputs) - 1)])
         for buffer in entering:
             self._pool.release(buffer)
         self.group_bytes[group[0].group] = compiler.arenas.activations.used_bytes

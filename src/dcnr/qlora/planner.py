@@ -16,6 +16,8 @@ from dcnr.qlora.workspace import Workspace
 
 _PLANS_MOST: Final = 8
 """Number of plans that a slot keeps. One takes some megabytes, and some tenths of a second to compile."""
+_CAPACITY_BITS: Final = 3
+"""Significant bits to which a plan's capacity is rounded up. Four capacities per doubling waste little memory, and need few plans."""
 
 
 @dataclass(slots=True)
@@ -45,8 +47,7 @@ class Planner:
 
     def take(self, tokens: int, spare_bytes: int) -> tuple[Slot, Plan]:
         """Returns a plan for ``tokens`` tokens. Its slot takes at most ``spare_bytes`` more than the checkpoints of the longest microbatch."""
-        # Four capacities per doubling waste little memory, and need few plans.
-        step = 1 << max((tokens // LANES).bit_length() - 3, 0)
+        step = 1 << max((tokens // LANES).bit_length() - _CAPACITY_BITS, 0)
         bands = min(blocks(tokens, step * LANES) * step, self._most_bands)
         allowed_bytes = self._most_bands * self._checkpoint_bytes + spare_bytes
         kept, size_bytes = set(), bands * self._checkpoint_bytes

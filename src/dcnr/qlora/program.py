@@ -92,7 +92,8 @@ class KernelProgram:
         """
         segment = self._segment
         entering, columns = inputs[: len(segment.in_edges)], inputs[len(segment.in_edges) :]
-        tokens, targets = columns[0] if segment.inputs else None, columns[-1] if segment.costs else None
+        tokens = columns[0] if segment.inputs else None
+        targets = columns[-1] if segment.costs else None
         with self._computing():
             if targets is not None:
                 targets = np.where(self._is_padding(targets), self._compiled_loss().ignored, targets)

@@ -45,8 +45,9 @@ def attention(
     no_gain = np.ones((kv_heads, size), np.float32) if settings.get("value_norm") else None
     v, of_v = _normalize(compiler, "values", projected[:, values], no_gain)
     q, k, v = (qk, *_halves(shared[0])) if shared else (qk[:, :heads], qk[:, heads:], v)
-    for part, into in zip((k, v), () if kv_output is None else _halves(kv_output), strict=False):
-        call_rowwise(compiler, rowwise.scale, x=_rows(part), factor=1.0, y=_rows(into))
+    if kv_output is not None:
+        for part, into in zip((k, v), _halves(kv_output), strict=True):
+            call_rowwise(compiler, rowwise.scale, x=_rows(part), factor=1.0, y=_rows(into))
 
     has_output = bool(compiler.weights.keys(info, "o.weight"))
     gated = compiler.saved("mixed", tokens, heads * size) if has_output else y
@@ -57,16 +58,19 @@ def attention(
 
     def backward(dy: NDArray, of_kv_output: NDArray | None = None) -> Sequence[NDArray]:
         assert of_attention is not None
-        (dy,), dx, of_shared = of_gated(dy), compiler.gradient(projected), [compiler.gradient(kv) for kv in shared]
+        (dy,) = of_gated(dy)
+        dx = compiler.gradient(projected)
+        of_shared = [compiler.gradient(kv) for kv in shared]
         dqk = dx[:, queries_and_keys]
-        dk, dv = (
-            _halves(of_shared[0])
-            if shared
-            else (dqk[:, heads:], compiler.gradient(v) if names == "qk" else dx[:, values])
-        )
+        if shared:
+            dk, dv = _halves(of_shared[0])
+        else:
+            dk = dqk[:, heads:]
+            dv = compiler.gradient(v) if names == "qk" else dx[:, values]
         of_attention(of_gate(dy, _rows(dx[:, :gates])).reshape(q.shape), dqk[:, :heads], dk, dv)
-        for own, further in zip((dk, dv), () if of_kv_output is None else _halves(of_kv_output), strict=False):
-            _add(compiler, own, further)
+        if of_kv_output is not None:
+            for own, further in zip((dk, dv), _halves(of_kv_output), strict=True):
+                _add(compiler, own, further)
         _rotate(compiler, settings, dqk, -1.0)
         of_qk(dqk)
         of_v(dv)

@@ -54,7 +54,10 @@ def _causal_conv(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
 
 
 def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward | None:
-    sizes, state, (qkv, a, b), tokens = DeltaSizes.of(info.settings), _state(compiler, info), inputs, len(y)
+    sizes = DeltaSizes.of(info.settings)
+    state = _state(compiler, info)
+    qkv, a, b = inputs
+    tokens = len(y)
     key_heads, heads, key_dim, value_dim = sizes
     if compiler.backend.target is None:
         from dcnr.inference import torch_layers
@@ -67,7 +70,8 @@ def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
         qk, v = np.split(wide, [2 * key_heads * key_dim], axis=1)
         return qk.reshape(tokens, -1, key_dim), v.reshape(y.shape)
 
-    (qk, v), normalized = split(qkv), compiler.saved("normalized", tokens, 2 * key_heads, key_dim)
+    qk, v = split(qkv)
+    normalized = compiler.saved("normalized", tokens, 2 * key_heads, key_dim)
     # The L2 norm is RMSNorm with other constants.
     gain = np.repeat([1 / key_dim, 1 / math.sqrt(key_dim)], qk[0].size // 2).astype(np.float32).reshape(-1, key_dim)
     norm: dict[str, Any] = {"x": qk, "gain": gain, "eps": L2_EPS / key_dim, "centered": False}
@@ -82,7 +86,8 @@ def _gated_delta(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray],
 
     def backward(dy: NDArray) -> Sequence[NDArray]:
         dx, da, db = map(compiler.gradient, inputs)
-        (dqk, dv), parts = split(dx), compiler.temporary("parts", tokens, heads, 3, key_dim)
+        dqk, dv = split(dx)
+        parts = compiler.temporary("parts", tokens, heads, 3, key_dim)
         transposed = compiler.temporary("state", 1, heads, blocks(key_dim, LANES), value_dim, LANES)
         compiler.call(delta.backward_values, **common, state=state, dy=dy, dv=dv)
         given = common | {"u": u, "dy": dy, "parts": parts}

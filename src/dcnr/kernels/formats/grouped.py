@@ -28,6 +28,8 @@ _SAMPLED_PANELS: Final = 16
 """Number of evenly spaced panels of rows from which the columns' statistics are estimated."""
 _COLUMN_RANGE: Final = 32.0
 """Largest ratio of two columns' scales. The activations, which are multiplied by them, have 8 bits more than the weights."""
+_INT8_MAX: Final = 127
+_FP16_MAX_EXPONENT: Final = 15
 
 
 class GroupedMatrix(Matrix):
@@ -113,7 +115,7 @@ def _quantize(groups: NDArray, dtype: DTypeLike) -> tuple[NDArray, NDArray]:
         return groups, np.ones(groups.shape[:-1], np.float32)
     largest = np.abs(groups).view(np.int32).max(-1).view(np.float32)  # Integers are compared faster.
     if dtype == np.float16:
-        scales = np.ldexp(np.float32(1), np.frexp(np.maximum(largest, np.float32(LEAST_SCALE)))[1] - 15)
+        scales = np.ldexp(np.float32(1), np.frexp(np.maximum(largest, np.float32(LEAST_SCALE)))[1] - _FP16_MAX_EXPONENT)
         return (groups / scales[..., None]).astype(np.float16), scales
-    scales = np.maximum(largest / np.float32(127), np.float32(LEAST_SCALE))
+    scales = np.maximum(largest / np.float32(_INT8_MAX), np.float32(LEAST_SCALE))
     return np.rint(groups / scales[..., None]).astype(np.int8), scales

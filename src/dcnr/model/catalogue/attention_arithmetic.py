@@ -32,10 +32,8 @@ def as_attention(settings: Settings) -> Settings:
     """Returns the settings of an ``attention_head`` as those of the ``attention`` that computes the same. Others stay as they are."""
     if "num_heads" in settings:
         return settings
-    size, unused = (
-        integer(settings, "head_dim"),
-        ("window", "output_gate", "values_from_keys", "qk_norm", "rope_scaling"),
-    )
+    size = integer(settings, "head_dim")
+    unused = "window", "output_gate", "values_from_keys", "qk_norm", "rope_scaling"
     one = {"num_heads": 1, "num_kv_heads": 1, "output_projection": False, "scale": 1.0 / math.sqrt(size)}
     return {**settings, **dict.fromkeys(unused), **one, "qkv_bias": settings["bias"]}
 
@@ -99,15 +97,18 @@ def kv_cache(settings: Settings) -> tuple[StateSpec, ...]:
 
 def projections(settings: Settings) -> str:
     """Returns which of ``q``, ``k`` and ``v`` a node projects its input to. ``shared_attention`` has no keys about values."""
-    return "q" if "values_from_keys" not in settings else "qk" if settings["values_from_keys"] else "qkv"
+    if "values_from_keys" not in settings:
+        return "q"
+    return "qk" if settings["values_from_keys"] else "qkv"
 
 
 def attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     columns, head = integer(settings, "input_dim"), integer(settings, "head_dim")
     width, kv_width = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
+    q_width = 2 * width if settings["output_gate"] else width
     specs: list[ParameterSpec] = []
     for name in projections(settings):
-        rows = kv_width if name != "q" else 2 * width if settings["output_gate"] else width
+        rows = q_width if name == "q" else kv_width
         specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
         if settings["qkv_bias"]:
             specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
@@ -176,8 +177,11 @@ def attention_saved(settings: Settings, inputs: Inputs, _: Inputs) -> int:
     """Returns the bytes that the native layer saves: the projections, the heads' outputs, and what gates and normalized values add."""
     heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
     of_heads = 5 if settings.get("output_gate") else 2
-    of_kv_heads = 0 if len(inputs) > 1 else 3 if settings.get("value_norm") else 2
-    return 4 * inputs[0].shape[0] * (of_heads * heads + of_kv_heads * kv_heads) * integer(settings, "head_dim")
+    of_kv_heads = 3 if settings.get("value_norm") else 2
+    if len(inputs) > 1:  # Shared keys and values are an input.
+        of_kv_heads = 0
+    floats = (of_heads * heads + of_kv_heads * kv_heads) * integer(settings, "head_dim")
+    return inputs[0].shape[0] * floats * DTYPE_BYTES["float32"]
 
 
 def attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:

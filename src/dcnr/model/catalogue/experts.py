@@ -43,7 +43,8 @@ def _shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 
 def _check(settings: Settings) -> tuple[str, ...]:
-    if (top_k := integer(settings, "top_k")) > (count := integer(settings, "num_experts")):
+    top_k, count = integer(settings, "top_k"), integer(settings, "num_experts")
+    if top_k > count:
         return (f"config key 'top_k': found {top_k}, expected at most num_experts {count}",)
     return ()
 
@@ -111,8 +112,11 @@ def _kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 
 def _saved(settings: Settings, inputs: Inputs, _: Inputs) -> int:
+    """Returns the bytes that the native layer saves for backward: the router's softmax, and each chosen expert's gates, values, routing
+    weight and two indexes."""
     top_k, hidden, count = (integer(settings, key) for key in ("top_k", "hidden_dim", "num_experts"))
-    return 4 * positions(inputs) * (top_k * (2 * hidden + 5) + count)
+    floats = top_k * (2 * hidden + 1) + count
+    return positions(inputs) * (floats * DTYPE_BYTES["float32"] + 2 * top_k * DTYPE_BYTES["int64"])
 
 
 def _scratch(settings: Settings, inputs: Inputs, _: Inputs) -> int:

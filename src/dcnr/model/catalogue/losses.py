@@ -130,13 +130,15 @@ def _cross_entropy(lib: Library, x: Tensor, target: Tensor, settings: Settings) 
             x, target, ignore_index=ignored, reduction="sum", label_smoothing=smoothing
         )
         if z:
-            total = total + z * (lib.torch.logsumexp(x, dim=-1).square() * (target != ignored)).sum()
+            mask = target != ignored
+            total = total + z * (lib.torch.logsumexp(x, dim=-1).square() * mask).sum()
         return total
     # Zero has no logarithm, so use the smallest normal number instead.
     logs = x.clamp_min(lib.torch.finfo(x.dtype).tiny).log()
     total = lib.functional.nll_loss(logs, target, ignore_index=ignored, reduction="sum")
     if smoothing:
-        spread = -(logs.mean(dim=-1) * (target != ignored)).sum()
+        mask = target != ignored
+        spread = -(logs.mean(dim=-1) * mask).sum()
         total = (1.0 - smoothing) * total + smoothing * spread
     return total
 

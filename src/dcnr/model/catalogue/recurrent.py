@@ -96,6 +96,11 @@ def _conv_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     return (matrix(settings, "weight", shape, "output_init_std"),)
 
 
+def _conv_saved(settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
+    """Returns the bytes that the kernels save for backward: the sums before an activation."""
+    return DTYPE_BYTES["float32"] * inputs[0].elements if settings["activation"] == "silu" else 0
+
+
 # --- gated_delta -------------------------------------------------------------------------------------------
 
 
@@ -204,13 +209,13 @@ def _delta_working(settings: Settings, inputs: Inputs, rows: int) -> int:
 
 def _delta_saved(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
     """Returns the bytes that the kernels save for backward: normalized queries and keys, each token's update, and its gates."""
-    return 4 * (inputs[0].elements + GATES * inputs[1].elements)
+    return DTYPE_BYTES["float32"] * (inputs[0].elements + GATES * inputs[1].elements)
 
 
 def _delta_scratch(settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
     """Returns the bytes of the kernels' temporaries in training: three vectors per token and head, the state and its transpose."""
     sizes = DeltaSizes.of(settings)
-    return 4 * (3 * inputs[1].elements * sizes.key_dim + 2 * sizes.state_elements)
+    return DTYPE_BYTES["float32"] * (3 * inputs[1].elements * sizes.key_dim + 2 * sizes.state_elements)
 
 
 def _delta_state(settings: Settings) -> tuple[StateSpec, ...]:
@@ -258,7 +263,7 @@ TYPES = (
         infer=infer_dim,
         kernel_families=_delta_kernels,
         state=lambda settings: _state(rows=integer(settings, "kernel_size"), columns=integer(settings, "dim")),
-        saved=lambda settings, inputs, _outputs: 4 * inputs[0].elements * (settings["activation"] == "silu"),
+        saved=_conv_saved,
         probe=Probe(
             example=Example(config={"dim": 67, "kernel_size": 4, "activation": "silu"}, inputs=((13, 67),)),
             digest="fce370f640d9",
