@@ -101,7 +101,9 @@ def _read_structure(
             if mode != "auto" or tool.strict:
                 schema = schemas[tool.field] = _arguments_schema(tool, limits)
                 tools[name] = closed(schema, arguments=True) if tool.strict else schema
-                if (strict_bytes := strict_bytes + tool.strict * len(json.dumps(schema))) > limits.grammar_bytes:
+                if tool.strict:
+                    strict_bytes += len(json.dumps(schema))
+                if strict_bytes > limits.grammar_bytes:
                     raise fields.refused(
                         "tools", f"their schemas have more than {limits.grammar_bytes:,} bytes without descriptions"
                     )

@@ -21,6 +21,8 @@ from dcnr.inference.chat.tools import NAME, template_call, template_tool
 
 _BUILT_IN = ("apply_patch", "computer", "computer_use_preview", "local_shell", "shell", "tool_search")
 """The types of OpenAI's tools that a client executes. The server would have to execute those of other unsupported types."""
+_NAME_CHARACTERS = 128
+"""Length of the longest tool name that ``NAME`` matches."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,14 +67,19 @@ def read_tools(fields: Fields, limits: Limits) -> dict[str, Tool]:
     for entry in fields.objects("tools", limits.http_tools):
         if entry.get("type") == "tool_search" and entry.get("execution") != "client":
             continue  # The model is shown all tools, so there is nothing to search for.
-        namespace = entry if entry.get("type") == "namespace" else Fields({})
-        for member in entry.objects("tools", limits.http_tools) if namespace is entry else [entry]:
+        if entry.get("type") == "namespace":
+            namespace, members = entry, entry.objects("tools", limits.http_tools)
+        else:
+            namespace, members = Fields({}), [entry]
+        for member in members:
             kind = _read_kind(member)
             details = details_of(member, kind)
             tool = _read_tool(details, namespace, custom=kind == "custom")
             name = _qualified(tool.namespace, tool.name)
             if not (tool.name and NAME.fullmatch(name)):
-                raise details.wrong("name", "1 to 128 letters, digits or _ - . :, including those of a namespace")
+                raise details.wrong(
+                    "name", f"1 to {_NAME_CHARACTERS} letters, digits or _ - . :, including those of a namespace"
+                )
             if name in tools:
                 raise details.refused("name", f"two tools are named {name!r}")
             tools[name] = tool
@@ -84,8 +91,10 @@ def read_tools(fields: Fields, limits: Limits) -> dict[str, Tool]:
 def _read_kind(fields: Fields) -> str:
     if (kind := fields.text("type", "function")) in ("function", "custom"):
         return kind
-    why = "is built into OpenAI's models, and has no definition that another model could be shown"
-    why = why if kind in _BUILT_IN else "is unknown, or a hosted tool, and this gateway executes nothing"
+    if kind in _BUILT_IN:
+        why = "is built into OpenAI's models, and has no definition that another model could be shown"
+    else:
+        why = "is unknown, or a hosted tool, and this gateway executes nothing"
     raise fields.refused("type", f"{kind[:40]!r} {why}. Leave it out, or define it as a function or a custom tool")
 
 
@@ -148,7 +157,7 @@ def _chosen(reference: Fields, tools: dict[str, Tool]) -> dict[str, Tool]:
         return {name: tools[name]}
     if found := {key: tool for key, tool in tools.items() if name == (tool.namespace if whole else tool.name)}:
         return found
-    raise details.refused("name", f"{name[:128]!r} is not among the tools")
+    raise details.refused("name", f"{name[:_NAME_CHARACTERS]!r} is not among the tools")
 
 
 def read_call(call: Fields, id_name: str) -> dict[str, Any]:
@@ -163,7 +172,7 @@ def read_call(call: Fields, id_name: str) -> dict[str, Any]:
         value = parsed_json(text)
         if isinstance(value, dict):
             arguments = json.loads(_encodable(json.dumps(value, ensure_ascii=False)))
-    name = re.sub(f"(?s)(?!{NAME.pattern}).", "_", name[:128])
+    name = re.sub(f"(?s)(?!{NAME.pattern}).", "_", name[:_NAME_CHARACTERS])
     return template_call(_encodable(str(call.get(id_name) or "")), name, arguments)
 
 

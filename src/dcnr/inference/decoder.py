@@ -43,7 +43,7 @@ class _Programs(NamedTuple):
     body: list[Callable[[int], None]]
     """The operations up to the last VNode with state of its own, which every token needs."""
     head: list[Callable[[int], None]]
-    """The later operations, which only a token's logits need."""
+    """The operations after the last VNode with state, which only a token's logits need."""
 
 
 def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:

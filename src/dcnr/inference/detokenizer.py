@@ -63,7 +63,7 @@ class StopStrings:
         """Adds a token's text. Returns the text that is now certain, and whether a stop string ends it, which needs ``active``."""
         before, text = len(self.held), self.held + text
         starts = ((text.find(stop, max(0, before - len(stop) + 1)), len(stop)) for stop in self._texts)
-        ends = [start + length * self._include for start, length in starts if start >= 0]
+        ends = [start + length if self._include else start for start, length in starts if start >= 0]
         if ends and active:
             self.held = ""
             return text[: min(ends)], True

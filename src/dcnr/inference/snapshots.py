@@ -20,7 +20,7 @@ class Snapshot:
     cache_salt: str
     token_ids: list[int]
     appended: bool
-    """Whether its prompt only extended an earlier one, as after a tool call."""
+    """Whether the prompt of this snapshot only extended an earlier one, as after a tool call."""
 
     def __len__(self) -> int:
         return len(self.token_ids)
@@ -70,6 +70,7 @@ def _values(chains: Sequence[list[Snapshot]]) -> defaultdict[Snapshot, float]:
     for age, chain in enumerate(chains, 1):
         for snapshot, (before, own) in zip(chain, pairwise((0, *map(len, chain))), strict=True):
             values[snapshot] += math.inf if snapshot is chain[-1] else (own - before) / (len(chain[-1]) - before) / age
-        for snapshot in [one for one in chain if not one.appended][-1:]:
-            values[snapshot] += 1 / age
+        not_appended = [one for one in chain if not one.appended]
+        if not_appended:
+            values[not_appended[-1]] += 1 / age
     return values

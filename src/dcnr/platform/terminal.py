@@ -15,4 +15,4 @@ def escape_controls(text: str) -> str:
 
 def strip_controls(text: str, keep: str = "") -> str:
     """Remove the control characters that are not in ``keep``, for generated text that people read."""
-    return _CONTROL.sub(lambda match: match[0] * (match[0] in keep), text)
+    return _CONTROL.sub(lambda match: match[0] if match[0] in keep else "", text)

@@ -45,7 +45,7 @@ class DocumentInfo(Message):
     size_bytes: int
     unix_s: float
     uploaded: bool
-    """Whether a person has uploaded it; otherwise a producer has added it."""
+    """Whether a person has uploaded the document; otherwise a producer has added it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +93,7 @@ class SearchSubmissions(Message):
     """Asks for a page of everybody's submissions with their histories, the newest first. Answered by a :class:`~.people.Document`."""
 
     status: str = ""
-    """'' = all that are not withdrawn."""
+    """Only submissions with this status; '' = all that are not withdrawn."""
     text: str = ""
     """Only submissions that contain this text, in any letter case."""
     before: int = 0

@@ -61,7 +61,7 @@ class NodeInfo(Message):
     distrust: str = ""
     """Why the PNode gets no inference requests, without being accused; '' = it may get some."""
     distrust_s: float = 0.0
-    """Remaining duration of that exclusion from inference."""
+    """Remaining duration of a distrusted PNode's exclusion from inference."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,4 +131,4 @@ class Status(Message):
     is_standby: bool = False
     """Whether a standby has answered. ``others`` then has the addresses of the store's orchestrators."""
     waits_for: str = ""
-    """At a standby that does not reach the store: whom decisions wait for, in words."""
+    """At a standby that does not reach the store: that store with its addresses, as a phrase that follows "waits for" in messages."""

@@ -51,11 +51,14 @@ def unpack(head: bytes) -> tuple[int, int, int]:
 
 def read(file: IO[bytes]) -> Frame:
     """Reads the next frame. Raises ``EOFError`` if the other end is closed."""
-    if len(head := file.read(HEAD_BYTES)) == HEAD_BYTES:
-        kind, number, size = unpack(head)
-        if len(data := file.read(size)) == size:
-            return kind, number, data
-    raise EOFError
+    head = file.read(HEAD_BYTES)
+    if len(head) != HEAD_BYTES:
+        raise EOFError
+    kind, number, size = unpack(head)
+    data = file.read(size)
+    if len(data) != size:
+        raise EOFError
+    return kind, number, data
 
 
 def write_parcel(file: IO[bytes], parcel: Parcel) -> None:

@@ -63,7 +63,8 @@ class Example:
 
 def default_held_out(count: int) -> int:
     """The default size of the validation split of ``count`` chat examples."""
-    return min(max(round(VALIDATION_SPLIT * count), HELD_OUT_LEAST * (count >= HELD_OUT_FROM)), HELD_OUT_MOST)
+    least = HELD_OUT_LEAST if count >= HELD_OUT_FROM else 0
+    return min(max(round(VALIDATION_SPLIT * count), least), HELD_OUT_MOST)
 
 
 def counts(manifest: Manifest) -> dict[str, str]:

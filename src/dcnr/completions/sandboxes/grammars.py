@@ -15,9 +15,11 @@ from dcnr.errors import NoCapacity, Unavailable
 from dcnr.inference.constraints.schemas import Schema, refusal
 from dcnr.platform import children, sandbox
 
-_QUICK_PROCESSES, _QUICK_SHARE = 4, 0.1
-"""Number of grammars that are compiled at once, and their share of the CPU time. One that needs more is costly, and starts again in a
-queue of its own, so that it does not hold up the usual ones."""
+_QUICK_PROCESSES = 4
+"""Number of grammars that are compiled at once."""
+_QUICK_SHARE = 0.1
+"""Share of its CPU time limit that a grammar gets at first. One that needs more is costly, and starts again in a queue of its own, so
+that it does not hold up the usual ones."""
 _COSTLY_MOST = 2
 """Most costly grammars in their queue, including the one that is being compiled. Further ones are turned away at once."""
 _REMEMBERED = 1024
@@ -89,7 +91,10 @@ class GrammarSandbox:
         try:
             process.stdin.write(b"%g %b\n" % (cpu_s, request))
             while (line := await process.stdout.readline()) and not line.startswith(b"ended "):
-                verdict, message = (line, message) if _VERDICT.fullmatch(line) else (verdict, line.strip() or message)
+                if _VERDICT.fullmatch(line):
+                    verdict = line
+                elif line.strip():
+                    message = line.strip()
             code = int(line.split()[1]) if line else await process.wait()
             timed_out = sandbox.timed_out(code)
             if not ((line or sandbox.ended_by_work(code)) and (verdict or timed_out)):

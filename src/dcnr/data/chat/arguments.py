@@ -43,7 +43,8 @@ def _parts(schema: object, root: Schema, value: object, seen: set[int]) -> Itera
         return
     seen.add(id(schema))
     yield schema
-    if isinstance(reference := schema.get("$ref"), str):
+    reference = schema.get("$ref")
+    if isinstance(reference, str):
         target: object = root
         for key in reference.split("/")[1:]:
             target = target.get(key) if isinstance(target, dict) else None

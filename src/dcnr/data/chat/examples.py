@@ -149,7 +149,8 @@ class ChatTokenizer:
             characters[:1] = [sum(characters[:1]) + sum(len(str(tool)) for tool in conversation.tools)]
             thoughts = [len(one.get(REASONING_KEYS[0], "")) for one in messages]
             ends = list(accumulate(characters))
-            least = max((ends[n] + thoughts[n] * targets.reasons for n in answers), default=0) // token_characters
+            lengths = (ends[n] + thoughts[n] if targets.reasons else ends[n] for n in answers)
+            least = max(lengths, default=0) // token_characters
             batch.append(
                 Tokenized(conversation=conversation, messages=messages, answers=answers, remarks=remarks, length=least)
             )

@@ -86,11 +86,13 @@ def tools_of(record: Mapping[str, object], fields: Mapping[str, str]) -> list[di
 
 def _exchange(parts: Mapping[str, object], fields: Mapping[str, str], answer: str) -> list[Message]:
     """Returns the messages of a record with a prompt and the part ``answer``, each a text or a list of messages."""
-    if is_message_list(prompt := with_messages(parts.get("prompt"))):
+    prompt = with_messages(parts.get("prompt"))
+    if is_message_list(prompt):
         messages = _mask(list(_listed(prompt, fields["prompt"])))
     else:
         texts = (_cell(parts.get(part), fields.get(part, "")) for part in ("prompt", "input"))
-        messages = [_message("user", text)] if (text := "\n\n".join(filter(None, texts))) else []
+        text = "\n\n".join(filter(None, texts))
+        messages = [_message("user", text)] if text else []
     answers = _answers(parts[answer], fields[answer])
     if answer == "chosen" and answers[0]["role"] != "assistant":  # It repeats the prompt.
         return answers

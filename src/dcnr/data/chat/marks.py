@@ -33,7 +33,8 @@ def is_boolean(value: object) -> bool:
 
 def is_off(value: object) -> bool:
     """Whether a mark excludes its answer: it is false, 0 or negative."""
-    return (number := mark(value)) is not None and number <= 0
+    number = mark(value)
+    return number is not None and number <= 0
 
 
 def has_mark(entries: Mapping[str, object], names: Collection[str] = RECORD_MARKS) -> bool:

@@ -56,9 +56,9 @@ class _Locations:
 
     count: int = 0
     locations: dict[str, None] = field(default_factory=dict)
-    """The first few conversations."""
+    """The locations of the first few conversations to which the remark applies."""
     more: int = 0
-    """Number of those that are counted in other conversations."""
+    """Number of the remark's occurrences in conversations that ``locations`` does not name."""
 
     def add(self, where: str) -> None:
         self.count += 1

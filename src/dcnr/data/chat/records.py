@@ -88,7 +88,8 @@ def read_conversations(
                 try:
                     names = tuple(file.names or record)
                     fields = fields_by_names(names)
-                    if "label" not in chosen and _is_category(record, label := fields.get("label", "")):
+                    label = fields.get("label", "")
+                    if "label" not in chosen and _is_category(record, label):
                         zeros += is_off(record.get(label))
                         fields = {part: name for part, name in fields.items() if part != "label"}
                     preferences += is_preference(record, fields)

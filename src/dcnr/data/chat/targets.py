@@ -53,7 +53,9 @@ class Targets:
         """Moves the reasoning with which an answer's content begins into its own field. Its first marker may be missing, because the
         prompt of the model that wrote it ended with that."""
         content = message["content"]
-        for begin, end in REASONING_MARKERS if self.reasons and message["role"] == "assistant" else ():
+        if not self.reasons or message["role"] != "assistant":
+            return message
+        for begin, end in REASONING_MARKERS:
             opened = begin not in content and f"{end}\n" in content
             if opened or content.lstrip().startswith(begin):
                 parsed = OutputParser(OutputFormat(reasoning=("" if opened else begin, end))).push(content, last=True)
@@ -84,7 +86,9 @@ class Targets:
                 after = "".join(whole.split(output.reasoning[1], closed_before + 1)[closed_before + 1 :])
                 rendered = _written(output, prompt, reasoning, after.lstrip(), ())
             thought, said, _ = self._served(rendered, output)
-            return (rendered, [*remarks, UNPARSED]) if said and bool(thought) >= bool(reasoning) else ("", [UNSERVABLE])
+            if not said or (reasoning and not thought):
+                return "", [UNSERVABLE]
+            return rendered, [*remarks, UNPARSED]
         if output.calls and not output.calls.begin and content.strip():
             content, remarks = "", [*remarks, NO_TEXT]
         unescaped = self._chat.tokenizer.unescape
@@ -101,7 +105,7 @@ class Targets:
     def _served(self, text: str, output: OutputFormat) -> tuple[str, str, list[list[Any]]]:
         """The reasoning, the content and the calls that serving returns if the model writes this text."""
         markers = output.markers
-        text = self._special.sub(lambda found: found[0] * (found[0] in markers), self._end.split(text, 1)[0])
+        text = self._special.sub(lambda found: found[0] if found[0] in markers else "", self._end.split(text, 1)[0])
         parsed = OutputParser(output).push(self._chat.tokenizer.unescape(text), last=True)
         calls = [[call.name, json.loads(call.arguments)] for call in parsed.calls]
         return parsed.reasoning.strip(), parsed.content.strip(), calls
@@ -117,7 +121,9 @@ def _written(output: OutputFormat, prompt: str, reasoning: str, content: str, fu
         text = f"{opening}{reasoning}{space}{end}{after}"
     if output.calls is None:
         return text + content
-    return text + content + output.calls.space * bool(content) + output.calls.written(functions)
+    if content:
+        text += content + output.calls.space
+    return text + output.calls.written(functions)
 
 
 def _any_of(names: Sequence[str]) -> re.Pattern[str]:

@@ -48,15 +48,20 @@ _PLAIN: Mapping[str, Mapping[str, Any]] = {
 
 def alternatives(schema: object, root: Schema) -> list[Schema]:
     """Splits a part of ``root`` into schemas of which a value matches any: constants, single types, and what cannot be split."""
-    found, pending, seen = list[Schema](), [schema], {id(False)}
+    found: list[Schema] = []
+    pending = [schema]
+    seen = {id(False)}  # The schema `false` matches nothing, so it is skipped.
     while pending:
-        if id(one := pending.pop()) in seen:
+        one = pending.pop()
+        if id(one) in seen:
             continue
         seen.add(id(one))
         given = one if isinstance(one, dict) else {}
         own = {key: value for key, value in given.items() if key not in _ANNOTATIONS}
-        types = named if isinstance(named := own.get("type", []), list) else [named]
-        found += _constants([None] if given.get("nullable") is True else [])
+        named = own.get("type", [])
+        types = named if isinstance(named, list) else [named]
+        if given.get("nullable") is True:
+            found += _constants([None])
         match own:
             case {"$ref": str(reference), **others} if not others:
                 pending.append(_resolved(reference, root))
@@ -155,9 +160,19 @@ def read_gemma(text: str, at: int) -> tuple[str, int]:
     pieces, depth = list[str](), 0
     while (depth or not pieces) and (token := _GEMMA_TOKEN.match(text, at)):
         string, key, word = token.groups()
-        pieces.append(_PYTHON_WORDS.get(word, word) + " " * (word in ",:") if word else dumped(key or string))
-        depth, at = depth + (word in ("{", "[")) - (word in ("}", "]")), token.end()
-    SCANNER.decode(source := "".join(pieces))
+        if not word:
+            pieces.append(dumped(key or string))
+        elif word in (",", ":"):
+            pieces.append(f"{word} ")
+        else:
+            pieces.append(_PYTHON_WORDS.get(word, word))
+        if word in ("{", "["):
+            depth += 1
+        elif word in ("}", "]"):
+            depth -= 1
+        at = token.end()
+    source = "".join(pieces)
+    SCANNER.decode(source)  # Raises unless it is valid JSON.
     return source, at
 
 
@@ -176,7 +191,8 @@ def gemma_key(key: str) -> str:
 
 
 def _after_space(text: str, at: int) -> int:
-    return space.end() if (space := _SPACE.match(text, at)) else at
+    space = _SPACE.match(text, at)
+    return space.end() if space else at
 
 
 def dumped(value: Any) -> str:

@@ -23,7 +23,7 @@ def joined_system_messages(messages: Sequence[Mapping[str, Any]]) -> list[dict[s
     """
     leading = list(takewhile(lambda message: message["role"] in ("system", "developer"), messages))
     content = "\n\n".join(message["content"] for message in leading if message["content"])
-    joined = [{**first, "role": "system", "content": content} for first in leading[:1]]
+    joined = [{**leading[0], "role": "system", "content": content}] if leading else []
     return [*joined, *map(dict, messages[len(leading) :])]
 
 
@@ -31,13 +31,13 @@ def template_inputs(template: str, calls: CallFormat | None, variables: Mapping[
     """Returns a template's variables with tools, calls and reasoning where this template reads them. ``variables`` has the ``messages``,
     which are escaped already, because the calls may have special tokens."""
     messages = [part for message in variables["messages"] for part in _with_calls(dict(message), template, calls)]
-    # The last message may have to be continued, which needs a string.
-    for message in messages[:-1] if REASONING_KEYS[0] not in template and _THINKING_PART.search(template) else ():
-        if message["role"] == "assistant" and (reasoning := message.get(REASONING_KEYS[0])):
-            message["content"] = [
-                {"type": "thinking", "thinking": reasoning},
-                {"type": "text", "text": message["content"]},
-            ]
+    if REASONING_KEYS[0] not in template and _THINKING_PART.search(template):
+        for message in messages[:-1]:  # The last message may have to be continued, which needs a string.
+            if message["role"] == "assistant" and (reasoning := message.get(REASONING_KEYS[0])):
+                message["content"] = [
+                    {"type": "thinking", "thinking": reasoning},
+                    {"type": "text", "text": message["content"]},
+                ]
     tools = {"xml_tools": variables["tools"]} if variables.get("tools") and "xml_tools" in template else {}
     return {**tools, **variables, "messages": messages}
 
@@ -48,7 +48,9 @@ def _with_calls(message: dict[str, Any], template: str, calls: CallFormat | None
         return [message]
     if "tool_calls" not in template:
         functions = [call["function"] for call in message.pop("tool_calls")]
-        message["content"] += calls.space * bool(message["content"]) + calls.written(functions)
+        if message["content"]:
+            message["content"] += calls.space
+        message["content"] += calls.written(functions)
     elif calls.notation == "gemma" and message["content"].strip():
         # Gemma 4's templates would put the text after the results, and end the model's turn before it can answer.
         if _REASONING_OF_CALLS.search(template):  # After the role `assistant`, they would not begin another turn.

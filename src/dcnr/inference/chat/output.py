@@ -168,11 +168,12 @@ def _read_calls(text: str, output: OutputFormat) -> tuple[tuple[ToolCall, ...], 
     begin, closing = re.escape(output.calls.begin), re.escape(output.calls.closing.strip())
     between = re.compile("(?:" + "|".join(filter(None, (begin, closing, r"[\s\[\],;]"))) + ")*")
     calls, end = list[ToolCall](), 0
-    while (skipped := between.match(text, end)) and (found := _read_call(text, skipped.end(), output)):
-        if found[0].name not in output.tools:
+    while skipped := between.match(text, end):
+        found = _read_call(text, skipped.end(), output)
+        if found is None or found[0].name not in output.tools:
             break
-        calls.append(found[0])
-        end = found[1]
+        call, end = found
+        calls.append(call)
     rest = re.sub(rf"^[\s\]]*(?:{closing})?\s*", "", text[end:]) if calls else text
     return tuple(calls if output.parallel_calls and output.calls.separator else calls[:1]), rest
 
@@ -181,7 +182,7 @@ def _read_call(text: str, at: int, output: OutputFormat) -> tuple[ToolCall, int]
     """Returns the call at a position, and its end; ``None`` if there is none. Calls in JSON are read for any format."""
     calls = output.calls
     assert calls is not None
-    marked = bool(calls.begin)  # A marker has announced the call, so it may lack its arguments.
+    default_arguments = "{}" if calls.begin else ""  # A call that a marker has announced may lack its arguments.
     head = re.compile(f"({NAME.pattern})".join(re.escape(text.strip()) for text in calls.around_name))
     try:
         if calls.notation != "json" and (named := head.match(text, at)):
@@ -193,10 +194,8 @@ def _read_call(text: str, at: int, output: OutputFormat) -> tuple[ToolCall, int]
             name, arguments = named[1], text[named.end() : end]
         else:
             members, end = _members(text, at)
-            name, arguments = (
-                json.loads(members["name"]),
-                members.get("arguments") or members.get("parameters") or "{}" * marked,
-            )
+            name = json.loads(members["name"])
+            arguments = members.get("arguments") or members.get("parameters") or default_arguments
     except (ValueError, KeyError, RecursionError):
         return None
     valid = isinstance(name, str) and NAME.fullmatch(name) and arguments.startswith("{")

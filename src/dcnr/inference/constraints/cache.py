@@ -23,7 +23,7 @@ class GrammarCache:
     def __init__(self, compiler: Executor, memory_bytes: int) -> None:
         self._compiler, self._memory_bytes = compiler, memory_bytes
         self._recent: dict[Hashable, Future[Grammar]] = {}
-        """By their keys, the least recently used first."""
+        """The cached grammars by their keys, the least recently used first."""
         self._alive, self._lock = WeakSet[Grammar](), threading.Lock()
         self._held_bytes = 0
         """The most that the grammars have taken since memory was returned to the system."""

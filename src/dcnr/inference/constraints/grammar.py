@@ -81,7 +81,8 @@ class _Builder:
         if calls.arguments_key:
             return json_rule(_call_schema(name, schema, calls))
         if calls.notation == "json":
-            self.rules[rule := f"arguments_{len(self.rules)}"] = json_rule(schema)
+            rule = f"arguments_{len(self.rules)}"
+            self.rules[rule] = json_rule(schema)
             return (
                 f"{self.literal(name)} ({self.literal(CALL_ID)} /{SHORT_ID.pattern}/)? {self.literal(ARGUMENTS)} {rule}"
             )

@@ -66,9 +66,8 @@ def _is_supported(key: str, value: Any, schema: Schema) -> bool:
             patterns = value if isinstance(value, dict) else [str(value)]
             return not any(_NOT_REGULAR.search(re.sub(r"\\[\\(]", "_", pattern)) for pattern in patterns)
         case "minProperties" | "maxProperties":
-            listed, required = (
-                one if isinstance(one := schema.get(name), dict | list) else () for name in ("properties", "required")
-            )
+            given = schema.get("properties"), schema.get("required")
+            listed, required = (one if isinstance(one, dict | list) else () for one in given)
             small = value in range(len(required) + 2)
             if any(name not in required for name in listed):
                 return small and schema.get("additionalProperties") is False

@@ -47,14 +47,13 @@ class ArgumentRules:
 
     def _add(self, body: str, prefix: str = "part") -> str:
         self._size += len(body)
-        self._rules[name := f"{prefix}_{len(self._rules)}"] = body
+        name = f"{prefix}_{len(self._rules)}"
+        self._rules[name] = body
         return name
 
     def _either(self, schema: object, expression: Callable[[Schema], str]) -> str:
-        if (
-            self._size > LIMITS.grammar_bytes
-        ):  # References can multiply the size. An undefined rule refuses the grammar.
-            return "too_large"
+        if self._size > LIMITS.grammar_bytes:  # References can multiply the size.
+            return "too_large"  # An undefined rule, for which the grammar is refused.
         choices = alternatives(schema, self._root)
         return self._add(" | ".join(map(expression, choices)) or self._json({"enum": []}))
 
@@ -68,7 +67,7 @@ class ArgumentRules:
         excluding ``end`` from a text with a ``maxLength`` exceeds the limits of llguidance."""
         gap = f"{json.dumps(space)}?" if space else ""
         text = f"{_text(schema)} {gap} {json.dumps(end)}"
-        if schema.get("minLength"):  # It is 1.
+        if schema.get("minLength"):  # In a plain schema, it is at most 1.
             text = f"({text}) & ~({gap} {json.dumps(end)} {ANY})"
         name = f"part_{len(self._rules)}"
         self._rules[f"{name}[lazy]"] = f"{self._literal(begin)} ({text})"
@@ -99,16 +98,18 @@ class ArgumentRules:
         if not schema:
             return self._value(True)
         if schema.keys() == {"type", "const"}:
-            return self._literal(arguments.written_gemma(schema["const"])) + ' | "None"' * (schema["const"] is None)
+            constant = self._literal(arguments.written_gemma(schema["const"]))
+            return f'{constant} | "None"' if schema["const"] is None else constant
         if is_plain(schema, "string"):
             if (quote := self._literal(QUOTE)) == json.dumps(QUOTE):  # It is no special token.
                 return self._text_until(schema, QUOTE, "", QUOTE)
             text = self._add(f"{_text(schema)} & ~({ANY} {json.dumps(QUOTE)} {ANY})", "PART")
-            return f"{quote} {text}{'?' * (not schema.get('minLength'))} {quote}"
+            return f"{quote} {_optional_if(not schema.get('minLength'), text)} {quote}"
         if is_plain(schema, "array") and (most := schema.get("maxItems")) != 0:
             item, least = self._value(schema.get("items", True)), schema.get("minItems", 0)
             more = "" if most == 1 else f'("," {item}){{{max(least - 1, 0)},{most - 1 if most else ""}}}'
-            return f'"[" ({item} {more}){"?" * (not least)} "]"'
+            items = _optional_if(not least, f"({item} {more})")
+            return f'"[" {items} "]"'
         if is_plain(schema, "object"):
             members = self._members(schema, '","', lambda key: arguments.gemma_key(key) + ":", self._value)
             return f'"{{" {members} "}}"'
@@ -119,7 +120,8 @@ class ArgumentRules:
     ) -> str:
         """The expression for the members of an object: its listed ones in order, and then any others. Only Gemma's have a ``comma``."""
         listed, required, others = _listed(schema), schema.get("required", []), schema.get("additionalProperties", True)
-        rest, optional = "", True  # One or more of the members from some place on, and whether they may all be missing.
+        rest = ""  # The rule for one or more of the members that follow.
+        optional = True  # Whether all of those may be missing.
         if others is not False:
             pattern = f"/{GEMMA_KEY.pattern}:/" if comma else f"/<parameter={TAG_KEY.pattern}>\\n/"
             key = self._add(" & ".join([pattern, *(f"~{json.dumps(opening(key))}" for key in listed)]), "PART")
@@ -127,11 +129,15 @@ class ArgumentRules:
             rest = self._add(f"{member} ({comma} {member})*")
         for key in reversed(sorted(listed, key=str.lower) if comma else listed):
             if listed[key] is not False or key in required:
-                more = f"({comma} {rest}){'?' * optional}" if rest else ""
+                more = _optional_if(optional, f"({comma} {rest})") if rest else ""
                 skipped = f" | {rest}" if rest and key not in required else ""
                 rest = self._add(f"{json.dumps(opening(key))} {value(listed[key])} {more}{skipped}")
                 optional = optional and key not in required
-        return rest and rest + "?" * optional
+        return _optional_if(optional, rest) if rest else ""
+
+
+def _optional_if(optional: bool, expression: str) -> str:
+    return f"{expression}?" if optional else expression
 
 
 def _listed(schema: Schema) -> dict[str, object]:

@@ -189,11 +189,17 @@ def _exact_pattern(pattern: str) -> str:
     reads as characters."""
 
     def literal(found: re.Match[str]) -> str:
-        members = _SET_OPERATOR.sub(lambda one: "\\" * bool(one[1]) + one[0], found[2] or "")
+        members = _SET_OPERATOR.sub(lambda one: "\\" + one[0] if one[1] else one[0], found[2] or "")
         return found[1] + members if found[1] else found[0]
 
+    def with_nul(part: str) -> str:
+        if not part.startswith("[^"):
+            return part
+        escape = "\\" if part[2] in "-]" else ""  # These are literal only as the first member of a class.
+        return r"[^\x00" + escape + part[2:]
+
     parts = _PATTERN_PART.findall(_CLASS_OR_ESCAPE.sub(literal, pattern))
-    return "".join(r"[^\x00" + "\\" * (part[2] in "-]") + part[2:] if part.startswith("[^") else part for part in parts)
+    return "".join(map(with_nul, parts))
 
 
 def closed(schema: Schema, *, arguments: bool = False) -> Schema:

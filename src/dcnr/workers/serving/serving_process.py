@@ -22,7 +22,7 @@ class Receiver(Protocol):
         """Takes a change of the replica's state."""
 
     def receive(self, kind: int, number: int, data: bytes) -> None:
-        """Takes any other frame, and ignores those for the requests of other replicas."""
+        """Takes a frame that is neither a state nor a keepalive, and ignores those for the requests of other replicas."""
 
 
 class ServingProcess:
